@@ -27,7 +27,7 @@ REASONS: Final = {
     "no_bucket": "Check storage.remote.bucket, region and endpoint_url",
     "wrong_region": "Nothing is uploaded; take a bucket in the region that storage.remote.region names",
     "no_folder": "Mount the folder's volume, or prepare a new folder with `rivven remote init-folder`",
-    "other_folder": "Mount the right volume, or restart the broker to go on with this one",
+    "other_folder": "Mount the right volume; to change volumes, stop the broker and copy the whole folder",
     "folder_denied": "Give the folder and its files to the broker's user, and remove links from it",
     "folder_read_only": "Mount the folder's volume for writing; under systemd, name it in ReadWritePaths=",
     "folder_full": "Enlarge the folder's volume, or keep fewer records; local segments stay until then",

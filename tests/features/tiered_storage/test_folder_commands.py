@@ -21,6 +21,10 @@ from tests.cli.in_process import run_command
 
 OWNER = b'{"cluster_id":"ours","generation":0,"version":1}'
 OBJECTS = {"owner": OWNER, "fence": b"token 1", "a/0/head": b"head", "a/0/piece": b"records"}
+SETTINGS = {
+    "listeners": [{"name": "main", "bind": "127.0.0.1:9092", "protocol": "sasl_plaintext"}],
+    "insecure": True,
+}
 
 
 def init(folder, *options, code=Exit.OK):
@@ -64,6 +68,50 @@ def test_root_gives_the_folder_to_the_owner_of_the_data_directory(tmp_path):
         assert {path.stat().st_uid for path in (folder, *folder.rglob("*"))} == {user}
 
 
+@pytest.mark.skipif(os.geteuid() != 0, reason="only root can give files away")
+def test_root_follows_only_its_own_links_to_a_folder(tmp_path):
+    roots, services = tmp_path / "roots", tmp_path / "services"
+    for directory in (roots, services, tmp_path / "data"):
+        directory.mkdir()
+    os.chown(tmp_path / "data", 4321, 4321)
+    (services / "backup").symlink_to("../roots")
+    os.lchown(services / "backup", 4321, 4321)
+    (tmp_path / "volume").symlink_to(services / "backup")
+
+    assert "another user's link" in init(tmp_path / "volume", "--same-disk", code=Exit.STORAGE).err
+    assert (roots.stat().st_uid, os.listdir(roots)) == (0, [])
+    os.lchown(services / "backup", 0, 0)
+    init(tmp_path / "volume", "--same-disk")
+    assert (roots / MARKER).stat().st_uid == 4321
+
+
+@pytest.mark.skipif(os.geteuid() != 0, reason="only root can give files away")
+@pytest.mark.parametrize("name", ["trial", "trial-rehearsal-keys"])
+def test_rehearsal_refuses_a_directory_that_a_stranger_has_put_in_a_public_place(tmp_path, name):
+    public, config = tmp_path / "public", tmp_path / "rivven.yaml"
+    config.write_text(json.dumps(SETTINGS | {"data_dir": str(tmp_path / "data")}))
+    (public / name).mkdir(parents=True)
+    public.chmod(0o1777)
+    os.chown(public / name, 4321, 4321)
+    command = ["cluster", "restore", "--rehearse", "--config", str(config), "--data-dir", f"{public}/trial"]
+
+    assert "belongs to another user" in run_command([*command, "--disk-copy"], Exit.DATA_DIRECTORY).err
+    assert list(public.rglob("*")) == [public / name]
+    (tmp_path / "data").mkdir()
+    os.chown(tmp_path / "data", 4321, 4321)  # Now that user is the service's.
+    run_command([*command, "--disk-copy"])
+
+
+@pytest.mark.medium
+def test_restore_refuses_a_data_directory_that_a_link_puts_into_the_folder(tmp_path):
+    folder, config = tmp_path / "volume", tmp_path / "rivven.yaml"
+    init(folder, "--same-disk")
+    (tmp_path / "link").symlink_to(folder)
+    storage = {"encryption": {"enabled": True}, "remote": {"folder": str(folder), "backup": True}}
+    config.write_text(json.dumps(SETTINGS | {"data_dir": str(tmp_path / "link/data"), "storage": storage}))
+    assert "must be apart" in run_command(["cluster", "restore", "--config", str(config)], Exit.STORAGE).err
+
+
 class Store(FakeBucket):
     """It fails from the call `fails_at` on."""
 
@@ -85,10 +133,8 @@ class Move:
         monkeypatch.setattr(
             folder_import, "open_remote", lambda remote: self.folder if remote.folder else self.bucket
         )
-        settings = {
+        settings = SETTINGS | {
             "data_dir": str(tmp_path / "data"),
-            "listeners": [{"name": "main", "bind": "127.0.0.1:9092", "protocol": "sasl_plaintext"}],
-            "insecure": True,
             "storage": {"remote": {"bucket": "logs", "region": "eu-west-1"}},
         }
         self.run = partial(folder_import.import_folder, tmp_path, validate(settings | keys, "f"))
@@ -172,3 +218,24 @@ def test_import_fails_if_the_bucket_returns_other_bytes(new_move):
     with pytest.raises(StartFailed, match="a/0/piece"):
         move.run()
     assert move.bucket.objects["owner"] != OWNER
+
+
+def test_failed_import_says_that_it_leaves_a_copy(new_move):
+    move = new_move()
+    move.bucket.fails_at = 0
+    with pytest.raises(StartFailed) as untouched:
+        move.run()
+    assert "erasures" not in untouched.value.hint
+
+    move.bucket.fails_at = None
+    get = move.folder.get
+
+    async def lose(key, *where):
+        if key == "a/0/piece":
+            raise NoVerdict("interrupted")
+        return await get(key, *where)
+
+    move.folder.get = lose
+    with pytest.raises(StartFailed) as partly_copied:
+        move.run()
+    assert "erasures do not reach s3://logs/" in partly_copied.value.hint

@@ -20,7 +20,7 @@ from __future__ import annotations
 import asyncio
 import os
 from collections.abc import Iterator
-from contextlib import AsyncExitStack, suppress
+from contextlib import AsyncExitStack, contextmanager, suppress
 from pathlib import Path
 from typing import Final, NamedTuple
 
@@ -60,11 +60,31 @@ def import_folder(folder: Path, config: Config) -> Imported:
         reason = "the configuration names no bucket to import into"
         raise StartFailed(reason, "replace storage.remote.folder by storage.remote.bucket", ExitCode.CONFIG)
     _check_region(config, remote)
-    try:
+    with _as_start_failures():
         return asyncio.run(_import(RemoteConfig(folder=folder.absolute()), remote, config.data_dir))
+
+
+@contextmanager
+def _as_start_failures() -> Iterator[None]:
+    try:
+        yield
     except (RivvenError, OSError) as error:
         hint = remedy_for(error, "mend that and run the command again")
         raise StartFailed(f"the folder was not imported: {error}", hint, ExitCode.STORAGE) from None
+
+
+@contextmanager
+def _admitting_copy(target: RemoteConfig) -> Iterator[None]:
+    """Says of a failure that it leaves records in the bucket, while the broker may go on in the folder."""
+    try:
+        with _as_start_failures():
+            yield
+    except StartFailed as failure:
+        hint = (
+            f"{failure.hint}; until an import finishes, erasures do not reach {target.location},"
+            " so empty that prefix if you give up"
+        )
+        raise StartFailed(failure.reason, hint, failure.exit_code) from None
 
 
 def _check_region(config: Config, remote: RemoteConfig) -> None:
@@ -97,13 +117,14 @@ async def _import(source: RemoteConfig, target: RemoteConfig, data_dir: Path) ->
         await _probe(bucket, target)
 
         unfinished = await _mark_unfinished(bucket, target, owner)
-        imported = await _copy(folder, bucket)
-        if await _content(folder, FENCE_KEY) != fence:
-            raise _still_running("the folder has changed during the import")
-        # Without the note, only a repetition after the broker's start is refused.
-        with suppress(Denied, FolderFull):
-            await folder.put(IMPORTED_KEY, _note(target, fence))
-        await bucket.put(OWNER_KEY, json.encode(owner), if_match=unfinished)
+        with _admitting_copy(target):
+            imported = await _copy(folder, bucket)
+            if await _content(folder, FENCE_KEY) != fence:
+                raise _still_running("the folder has changed during the import")
+            # Without the note, only a repetition after the broker's start is refused.
+            with suppress(Denied, FolderFull):
+                await folder.put(IMPORTED_KEY, _note(target, fence))
+            await bucket.put(OWNER_KEY, json.encode(owner), if_match=unfinished)
         return imported
 
 

@@ -114,7 +114,7 @@ def _remote(config: Config) -> RemoteConfig:
 async def _restore(config: Config, options: RestoreOptions) -> dict[str, Any]:
     async with AsyncExitStack() as stack:
         remote = _remote(config)
-        opened = open_remote(remote)
+        opened = open_remote(remote, [*config.storage.own_paths(config.data_dir).values()])
         stack.push_async_callback(opened.close)
         bucket = HeldWrites(opened) if check_rehearsal(config, options.rehearsed) else opened
         node_problems = _check_node(config, options)
