@@ -8,7 +8,6 @@ Root therefore follows only its own links, and then works on the one directory t
 
 from __future__ import annotations
 
-import errno
 import os
 import stat
 from collections.abc import Iterator, Sequence
@@ -22,7 +21,6 @@ from rivven.remote.folder.objects import LOST_AND_FOUND, MARKER, WORK, marker_co
 
 ROOT = Path("/")
 _OF_FILE_SYSTEMS = {LOST_AND_FOUND, ".snapshot", ".snapshots", ".zfs"}
-_LINKS_MAX = 40
 _PASSING = getattr(os, "O_PATH", os.O_RDONLY) | os.O_DIRECTORY | os.O_NOFOLLOW
 """Opens a directory on the way to the folder. With O_PATH that needs no right to read it."""
 
@@ -73,7 +71,7 @@ def write_marker(files: FolderFiles, folder_id: str) -> None:
         files.sync_directory("")
 
 
-def _follow_links(path: Path, links_left: int = _LINKS_MAX) -> Path:
+def _follow_links(path: Path) -> Path:
     """Returns the real path. Raises StartFailed if root meets another user's link, and OSError."""
     real = Path(path.anchor)
     for name in path.parts[1:]:
@@ -83,9 +81,8 @@ def _follow_links(path: Path, links_left: int = _LINKS_MAX) -> Path:
         if os.geteuid() == 0 and real.lstat().st_uid != 0:
             reason = f"{real} is another user's link, which root does not follow"
             raise StartFailed(reason, "name the directory itself, or make the link as root", ExitCode.STORAGE)
-        if not links_left:
-            raise OSError(errno.ELOOP, os.strerror(errno.ELOOP))
-        real = _follow_links(real.parent / real.readlink(), links_left - 1)
+        real.stat()  # This raises for a loop, and for a link that leads nowhere.
+        real = _follow_links(real.parent / real.readlink())
     return real
 
 
