@@ -4,8 +4,8 @@ It is the one rule behind the warnings of create and update, and behind the list
 
 1. The source is asked about each name, and about each pattern as if it were a name. Only a permission for
    all that a pattern matches covers that name, and a source authorizes a name before it looks it up.
-2. A pattern that passes may still have an *exception*, such as a deny ACL for one topic. Rivven tells which
-   patterns of the consent have one (`serving/hidden_names.py`). Apache Kafka is asked about the names in its
+2. A pattern that passes may still have an *exception*, such as a deny ACL for one topic. Rivven tells only
+   whether `*` has one (`serving/hidden_names.py`). Apache Kafka is asked about the names in its
    ACLs, if the login may read those. Otherwise the pattern is listed as unchecked.
 
 An entry has only a name that the bridge has selected or seen before, and never that of an exception.
@@ -33,7 +33,7 @@ from rivven.types import PatternType, ResourceType
 _NO_ANSWER: Final = "the source did not answer"
 _OLD_RIVVEN: Final = "the source tells that only from Rivven 0.8.0"
 _NO_ACLS: Final = "the login needs Describe on the source's cluster, to read the ACLs"
-_OVERLAPS: Final = "something is hidden under another pattern that overlaps it"
+_OVERLAPS: Final = "the source hides something that it may select"
 
 _NOT_RIVVEN: Final = (
     ErrorCode.INVALID_TOPIC_EXCEPTION,
@@ -108,7 +108,7 @@ async def find_hidden(bridge: Bridge, survey: Survey, asked: Selection) -> list[
 
 
 async def _ask_rivven(source: SourceCluster) -> Selection | None:
-    """Returns the consent's patterns that have exceptions, or None if the source is no Rivven."""
+    """Returns `*` for each kind that has an exception, or None if the source is no Rivven."""
     found = Selection()
     for node in list(source.nodes):
         code, text = await source.read_bridge_key(HIDDEN_KEY, node)

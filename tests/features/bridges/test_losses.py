@@ -270,39 +270,42 @@ def test_denial_inside_a_pattern_names_the_pattern_and_not_what_it_hides(target,
         assert not rivven(f"{create} {selected} --dry-run").err
 
         deny(broker, giver, policies)
-        broker.until(lambda: "hr-*" in told_to_bridge(consent, HIDDEN_KEY))
-        assert json.loads(told_to_bridge(consent, HIDDEN_KEY)) == {"topics": ["hr-*"], "groups": ["hr-*"]}
-        # A narrower pattern gets the same answer whether it matches or not, so it cannot spell out a name.
+        everything = {"topics": ["*"], "groups": ["*"]}
+        broker.until(lambda: json.loads(told_to_bridge(consent, HIDDEN_KEY)) == everything)
+        # No pattern of a bridge or a consent can spell out a name: a hit and a miss get the same answer.
         hit, miss = (rivven(f"{create} --topics hr-{letter}* --dry-run").err for letter in "sx")
         assert UNKNOWN in hit and hit.replace("hr-s*", "hr-x*") == miss
+        for letter in "sx":
+            guess = Site(broker, giver).allow(f"guess-{letter}", [f"hr-{letter}*"], [f"hr-{letter}*"])
+            assert json.loads(told_to_bridge(guess, HIDDEN_KEY)) == everything
+        whole = Site(broker, giver).allow("whole", ["*"], ["*"]).librdkafka_file(tmp_path / "all.properties")
+        assert IN_PART in rivven(f"bridge create whole --from {whole} --topics * --dry-run").err
 
         created = rivven(f"{create} {selected}").err
-        assert created.count(IN_PART) == 2 and "open" not in created
+        assert created.count(UNKNOWN) == 2 and "hr-*" in created
         promoted = rivven.json(f"bridge promote {deny.__name__}")
-        assert named(promoted) == {("topic", "hr-*"), ("group", "hr-*")}
+        assert named(promoted) == {(kind, name) for kind in ("topic", "group") for name in ("hr-*", "open*")}
         assert "secret" not in created + json.dumps(promoted)
 
 
 @pytest.mark.cluster
 @pytest.mark.timeout(240)
 def test_every_node_of_the_source_is_asked_for_the_groups_that_it_hides(target, tmp_path):
-    # These names have their coordinators on all three nodes.
-    patterns = [f"team{number}-*" for number in range(9)]
     with ShippedCluster(tmp_path / "source") as cluster:
         operator, giver = Site(cluster), user_with(cluster[1], READS_ALL)
         operator.create("shared")
-        for pattern in patterns:
-            group = pattern.replace("*", "secret")
+        login = Site(cluster, giver).allow("teams", ["shared"], ["*"]).librdkafka_file(tmp_path / "login")
+        rivven, at_source = Terminal(target.node), Terminal(cluster[1])
+        rivven(f"bridge create teams --from {login} --topics shared --groups *")
+        until_named(target, "teams", set())
+        # These groups have their coordinators on all three nodes. One is hidden at a time.
+        for group in (f"team{number}-secret" for number in range(9)):
             operator.commit(group, "shared", 0)
-            Terminal(cluster[1])(
-                f"acl create --principal User:{giver.user} --action * --deny --resource group:{group}"
-            )
-        consent = Site(cluster, giver).allow("teams", ["shared"], [*patterns, "open*"])
-        login = consent.librdkafka_file(tmp_path / "teams.properties")
-        rivven = Terminal(target.node)
-        rivven(f"bridge create teams --from {login} --topics shared --groups {','.join(patterns)},open*")
-        until_named(target, "teams", {("group", pattern) for pattern in patterns})
-        assert named(rivven.json("bridge promote teams")) == {("group", pattern) for pattern in patterns}
+            denial = f"--principal User:{giver.user} --action * --deny --resource group:{group}"
+            at_source(f"acl create {denial}")
+            cluster[1].until(lambda: ("group", "*") in named(rivven.json("bridge describe teams")))
+            at_source(f"acl delete {denial} --yes")
+            cluster[1].until(lambda: ("group", "*") not in named(rivven.json("bridge describe teams")))
 
 
 def test_tenant_is_not_told_of_names_that_others_have(source, target):
