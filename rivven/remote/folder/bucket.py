@@ -248,9 +248,9 @@ class _FolderProcess:
         for call in self._calls:
             call.failure = call.failure or why
             call.shut(socket.SHUT_RDWR)
-        self._close_control()
         if self._process is not None:
             self._process.kill()
+        self._close_control()
 
     def _close_control(self) -> None:
         if self._control is not None:
