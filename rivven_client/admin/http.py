@@ -1,7 +1,7 @@
 """A blocking client of the Admin API, which maps HTTP errors to `ClientFailed` kinds by their remedy.
 
 `rest` has the routes, and `connection_pools` the connections. TLS is verified with the profile's CA.
-Passwords and tokens are sent over TLS only.
+Passwords and tokens are sent over TLS only. Only a 2xx answer is a success, and no redirect is followed.
 
 A read is repeated freely. A change is repeated only if it has had no effect: no connection was made, the node
 has no quorum, or the answer is 429. All attempts of a call share one timeout.
@@ -57,6 +57,7 @@ _TURNED_AWAY_HINT = (
     "check the port in admin.url, and that the broker allows your network; "
     "with admin.tls_ends_at_proxy, use the proxy's URL"
 )
+_REDIRECT_HINT = "give the address at which the API itself answers; behind a proxy, it may need https://"
 _NETWORK_HINT = "connect from an allowed network, or have the operator add yours; no right is missing"
 _STALE_HINT = "somebody else has changed it meanwhile; look at it again, and then repeat the change"
 _HINTS: dict[str, str] = {
@@ -385,6 +386,8 @@ class AdminApi:
         """
         answer = self._send_until_admitted(call)
         text = answer.body
+        if 300 <= answer.status < 400:
+            raise _redirect_failure(self.url, answer)
         if answer.status in (401, 421) or answer.status >= 500:
             self._pools.drop(self._urls[0])  # A balancer may lead a new connection to a better node.
         self.unheard.update(
@@ -547,7 +550,7 @@ class AdminApi:
             if self._sub_path():
                 reason += "; remove the path from admin.url, unless it is a proxy's sub-path"
             raise ClientFailed(reason, FailureKind.NOT_FOUND, code="HTTP_404", hint=_SUB_PATH_HINT)
-        if status >= 400:
+        if not 200 <= status < 300:
             _raise_problem(status, _problem_in(text))
         try:
             return json.loads(text) if text.strip() else None
@@ -582,6 +585,20 @@ def _how_telling(failure: ClientFailed) -> tuple[bool, bool]:
     """Ranks the failures of all nodes. A node that is down must not hide that the profile's CA is wrong."""
     is_refused_handshake = failure.kind is FailureKind.TLS and failure.code != FailureCode.TLS_CLOSED
     return isinstance(failure, NoQuorum), is_refused_handshake
+
+
+def _redirect_failure(url: str, answer: HttpReply) -> ClientFailed:
+    """Says where a redirect leads, without the query and the user, which may hold a secret."""
+    location = re.sub(r"[?#].*", "", answer.headers.get("Location", ""), flags=re.DOTALL)
+    location = re.sub(r"//[^/]*@", "//", location)
+    target = quote(location[:200], safe=":/[]%") or "another address"
+    return ClientFailed(
+        f"{url} redirects to {target} (status {answer.status}); redirects are not followed, so that the "
+        "login goes to no other address",
+        FailureKind.SETTINGS,
+        code=f"HTTP_{answer.status}",
+        hint=_REDIRECT_HINT,
+    )
 
 
 def _problem_in(text: bytes) -> dict[str, Any]:

@@ -74,12 +74,6 @@ class ForeignRegistry(RegistryApi):
             raise ClientFailed(
                 "the source registry has no such route, subject or version", FailureKind.NOT_FOUND
             )
-        if 300 <= status < 400:
-            raise ClientFailed(
-                "the source registry redirects, and redirects are not followed, so that the login goes to "
-                "no other address",
-                FailureKind.SETTINGS,
-            )
         return super()._parse_response(status, text)
 
 

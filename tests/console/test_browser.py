@@ -830,6 +830,16 @@ def test_console_on_a_silent_link_says_that_the_broker_does_not_answer(console):
     assert "does not answer" not in console.text()
 
 
+def test_console_takes_a_redirect_for_an_error_and_does_not_follow_it(console):
+    # The broker redirects its console's address without the last slash.
+    console.run("""window.outcome = null;
+        import("./api.js").then(({ request }) => request("GET", "../console"))
+            .then(() => "succeeded", (error) => error.message)
+            .then((text) => (window.outcome = text)) && 0""")
+    console.until("window.outcome")
+    assert console.run("window.outcome").startswith("A proxy answered with a redirect")
+
+
 def test_console_warns_of_a_group_that_has_its_type_in_its_name(console):
     console.go("users")
     console.click("New user")

@@ -36,7 +36,8 @@ async function exchange(url, options) {
     ? setTimeout(() => reads.forEach((read) => read.abort()), PROBE_MS)
     : setTimeout(() => control.abort(), REQUEST_MS);
   try {
-    const response = await fetch(url, { ...options, signal: control.signal });
+    // A redirect would take the headers elsewhere, and the page at its end would pass for a success.
+    const response = await fetch(url, { ...options, redirect: "manual", signal: control.signal });
     const text = await response.text();
     dispatchEvent(new Event("answered"));
     return { response, text };
@@ -59,12 +60,16 @@ function problemIn(text) {
   }
 }
 
+// The browser hides a redirect's status and address.
+const REDIRECTED = "a proxy answered with a redirect, which the console does not follow. Reload the page";
+
 export async function request(method, url, body, headers) {
   const { response, text } = await exchange(url, {
     method,
     body: body && JSON.stringify(body),
     headers: { "Content-Type": "application/json", "X-CSRF-Token": localStorage.getItem(TOKEN), ...headers },
   });
+  if (response.type === "opaqueredirect") throw new Problem(302, { detail: REDIRECTED });
   if (!response.ok) throw new Problem(response.status, problemIn(text));
   const unheard = response.headers.get("Rivven-Unheard-Nodes");
   if (unheard) dispatchEvent(new CustomEvent("unheard", { detail: unheard }));
