@@ -2,9 +2,8 @@
 
 from __future__ import annotations
 
-import inspect
-from opcode import opname
-from types import FrameType
+import logging
+from functools import cache
 
 _KEYWORDS = (
     "a client takes its settings as keyword arguments, as in "
@@ -18,22 +17,20 @@ _INSTEAD = {
 }
 
 
-def missing_name(module: str, name: str) -> Exception:
-    """Returns the error for a name that a module lacks. Only that module's `__getattr__` may call this.
+def missing_name(module: str, name: str) -> AttributeError:
+    """Returns the error for a name that a module lacks.
 
-    `hasattr` and `getattr` with a default need an AttributeError, but `from ... import` discards the text of
-    one, and no class can be both that and an ImportError. So only that statement gets an ImportError.
+    `from ... import` discards the text of an AttributeError, so the advice is logged too.
     """
     absent = f"module {module!r} has no attribute {name!r}"
     advice = _INSTEAD.get(name, _KEYWORDS if name.endswith("Config") else None)
     if advice is None:
         return AttributeError(absent)
-    if _is_asked_by_from_import(inspect.currentframe()):
-        return ImportError(f"{module} has no {name}: {advice}", name=module)
+    _warn_once(f"{module} has no {name}: {advice}")
     return AttributeError(f"{absent}: {advice}")
 
 
-def _is_asked_by_from_import(own_frame: FrameType | None) -> bool:
-    of_getattr = own_frame.f_back if own_frame else None
-    asker = of_getattr.f_back if of_getattr else None
-    return asker is not None and opname[asker.f_code.co_code[asker.f_lasti]] == "IMPORT_FROM"
+@cache
+def _warn_once(text: str) -> None:
+    """One import statement asks a package for a name twice."""
+    logging.getLogger("rivven_client").warning("%s", text)

@@ -12,7 +12,7 @@ import pytest
 from confluent_kafka.admin import AdminClient, AlterConfigOpType, ConfigEntry, ConfigResource
 
 from rivven_cli.exits import Exit
-from rivven_client import TLS, NotAllowed
+from rivven_client import TLS, NotAllowed, import_hints
 from rivven_client.admin.http import AdminApi
 from rivven_client.profile import Profile
 from rivven_client.sync import Admin, Producer
@@ -201,12 +201,15 @@ def test_password_in_a_pipe_is_refused_with_options_that_the_command_has(
         ("ResilientClientConfig", "keyword arguments"),
         ("TlsConfig", r"tls=TLS\("),
         ("Client", "use Producer, Consumer, Admin"),
-        ("Producr", "cannot import name"),
     ],
 )
-def test_import_of_another_clients_class_says_what_to_write(module: str, name: str, way: str) -> None:
-    with pytest.raises(ImportError, match=way):
-        exec(f"from {module} import {name}", {})  # Only this statement hides the text of an AttributeError.
+def test_import_of_another_clients_class_says_what_to_write(module: str, name: str, way: str, caplog) -> None:
+    import_hints._warn_once.cache_clear()
+    for missing in (name, "Producr"):
+        with pytest.raises(ImportError, match=f"cannot import name '{missing}'"):
+            exec(f"from {module} import {missing}", {})  # This statement hides an AttributeError's text.
+    [advice] = [text for text in caplog.messages if text.startswith(f"{module} has no ")]
+    assert re.search(way, advice)
 
 
 @pytest.mark.parametrize("module", ["rivven_client", "rivven_client.sync"])
