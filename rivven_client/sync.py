@@ -334,8 +334,9 @@ class PipelinedClient(_BlockingProducing, Generic[Sendable]):
 class Consumer(Generic[Value]):
     """A blocking consumer of topics, for use by one thread.
 
-    A record counts as processed when the next is requested, and the last one when `with` exits without an
-    exception. `on_assigned` and `on_revoked` get the partitions just assigned or about to be revoked.
+    A record counts as processed when the next is requested. The last one needs `commit()` with
+    `commit="on_next"`; by default a clean close is enough. `on_assigned` and `on_revoked` get the partitions
+    just assigned or about to be revoked.
     """
 
     @overload
@@ -385,7 +386,9 @@ class Consumer(Generic[Value]):
 
     def __enter__(self) -> Self:
         try:
-            self._reading.fetch(0)  # This joins the group and reports errors at once.
+            self._reading.check_process()
+            if not self._buffer.count:  # A fetch would count what is in hand as processed.
+                self._reading.fetch(0)  # This joins the group and reports errors at once.
             self._buffer.poll_at = 0.0  # The first read polls too, which notes who the reader is.
         except BaseException:
             self._reading.close(quietly=True)

@@ -1,6 +1,6 @@
 """Consuming with asyncio: records one by one or in batches, as a member of a group or without one.
 
-async with Consumer("orders", group="billing") as consumer:
+async with Consumer("orders", group="billing", commit="on_next") as consumer:
     async for record in consumer:
         ...
 """
@@ -33,9 +33,9 @@ AsyncHook = Callable[[list[PartitionByName]], object]
 class Consumer(Generic[Value]):
     """An asyncio consumer of topics, for one event loop at a time.
 
-    A record counts as processed when the next is requested, and the last one when `async with` exits without
-    an exception. `on_assigned` and `on_revoked` get the partitions that were assigned or are about to be
-    revoked; they may be coroutines and may use the consumer.
+    A record counts as processed when the next is requested. The last one needs `commit()` with
+    `commit="on_next"`; by default a clean close is enough. `on_assigned` and `on_revoked` get the partitions
+    that were assigned or are about to be revoked; they may be coroutines and may use the consumer.
     """
 
     @overload
@@ -82,7 +82,9 @@ class Consumer(Generic[Value]):
     async def __aenter__(self) -> Self:
         self._reading.reader.note_owner()
         try:
-            await self._driver.fetch(0)  # This joins the group and reports errors at once.
+            self._reading.check_process()
+            if not self._reading.buffer.count:  # A fetch would count what is in hand as processed.
+                await self._driver.fetch(0)  # This joins the group and reports errors at once.
         except BaseException:
             await self._driver.close(quietly=True)
             raise
@@ -140,7 +142,8 @@ class Consumer(Generic[Value]):
     async def close(self) -> None:
         """Commit what was processed and leave the group. Loops over the consumer end.
 
-        The record or batch in hand counts only if its reader closes, and has not failed or been cancelled.
+        The record or batch in hand never counts with `commit="on_next"`. By default it counts only if its
+        reader closes, and has not failed or been cancelled.
         """
         await self._driver.close(quietly=False)
 

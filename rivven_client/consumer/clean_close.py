@@ -18,6 +18,7 @@ from types import FrameType
 from typing import Any
 
 from rivven_client.consumer.buffer import RecordBuffer
+from rivven_client.consumer.reader_watch import ReaderWatch
 
 _BEFORE_LOOP = frozenset({"CACHE", "PRECALL", "CALL", "CALL_KW", "EXTENDED_ARG", "GET_ITER", "GET_AITER"})
 _LOOP_HEADS = frozenset({"FOR_ITER", "GET_ANEXT"})
@@ -27,7 +28,7 @@ _HANDLER_CLEANUP = ("SWAP", "EXTENDED_ARG", "LOAD_CONST", "STORE_", "DELETE_")
 """The instructions between the end of an `except` block and such a drop. They unbind the error's name."""
 
 
-class ReaderWatch:
+class FrameWatch(ReaderWatch):
     """Knows who reads a consumer, and whether an exception has ended their loop."""
 
     def __init__(self, buffer: RecordBuffer) -> None:
@@ -115,7 +116,7 @@ class LoopWatch:
     But the iterator is dropped at once, while the frame still shows the instruction that has left the loop.
     """
 
-    def __init__(self, reader: ReaderWatch, frame: FrameType, head: int) -> None:
+    def __init__(self, reader: FrameWatch, frame: FrameType, head: int) -> None:
         self._reader, self._code, self._head = reader, frame.f_code, head
 
     def __del__(self) -> None:

@@ -2,7 +2,7 @@
 transactions.
 
 `buffer` hands out the records, `offset_ledger` has the offsets, `partitions` keeps librdkafka at them, and
-`clean_close` judges a close. A record counts as processed when the program asks for the next one. Its offset
+`reader_watch` judges a close. A record counts as processed when the program asks for the next one. Its offset
 is committed some time afterwards, so delivery is at least once.
 
 An exception may end a poll anywhere, and lose messages that librdkafka has returned. So a poll counts as
@@ -30,7 +30,6 @@ from rivven_client.client_thread import in_thread
 from rivven_client.connection import Connection
 from rivven_client.consumer.batch_pacing import Pace
 from rivven_client.consumer.buffer import RecordBuffer
-from rivven_client.consumer.clean_close import ReaderWatch
 from rivven_client.consumer.librdkafka_calls import (
     ANSWER_S_MAX,
     call_librdkafka,
@@ -42,6 +41,7 @@ from rivven_client.consumer.offset_ledger import Offsets
 from rivven_client.consumer.options import ConsumerOptions, Hook, check_consumer_arguments
 from rivven_client.consumer.partitions import AssignedPartitions, is_incremental
 from rivven_client.consumer.reachability import ASK_S_MAX, ReachabilityCheck
+from rivven_client.consumer.reader_watch import watch_for
 from rivven_client.consumer.record_reader import NO_GROUP
 from rivven_client.consumer.recreated_topics import debug_contexts, note_recreated
 from rivven_client.consumer.settings import settings_of, start_of
@@ -106,7 +106,8 @@ class BatchReading:
         self._start = options.get("start", "earliest") if group is None else start_of(options)
         self._topics = list(topics)
         self._group = group
-        self._by_itself = group is not None and options.get("commit", "processed") == "processed"
+        commit = options.get("commit", "processed")
+        self._by_itself = group is not None and commit != "manual"
         self._on_assigned, self._on_revoked = on_assigned, on_revoked
         self._connection = Connection(profile_for(options), ANSWER_S_MAX, "rivven-client")
         self._outage = self._connection.outage
@@ -141,7 +142,7 @@ class BatchReading:
         self.buffer = RecordBuffer(
             self._partitions, self._outcomes, pace, values, options.get("payloads"), self._connection.profile
         )
-        self.reader = ReaderWatch(self.buffer)
+        self.reader = watch_for(commit, self.buffer)
         self._probe = ReachabilityCheck(self._connection, topics)
         self._standalone = StandalonePartitions(
             self._connection, self._topics, self._start, options.get("partitions")

@@ -12,7 +12,6 @@ from functools import partial
 from typing import Any, Generic, Self, TypeVar
 
 from rivven_client.client_thread import ClientWorker
-from rivven_client.consumer.clean_close import LoopWatch
 from rivven_client.consumer.core import BatchReading
 from rivven_client.failures import FailureKind, Refused
 from rivven_client.fork_and_exit import notice_fork
@@ -141,7 +140,7 @@ class AwaitedItems(Generic[Item]):
     """Iterates over the records or batches that `take` returns, until the consumer is closed."""
 
     def __init__(
-        self, driver: ConsumerDriver, take: Callable[[], Item | None], loop: LoopWatch | None = None
+        self, driver: ConsumerDriver, take: Callable[[], Item | None], loop: object | None = None
     ) -> None:
         self._driver = driver
         self._take = take

@@ -5,7 +5,6 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Generic, Self, TypeVar
 
-from rivven_client.consumer.clean_close import LoopWatch
 from rivven_client.consumer.core import BatchReading
 
 Item = TypeVar("Item")
@@ -18,7 +17,7 @@ class BlockingItems(Generic[Item]):
     """Iterates over the records or batches that `take` returns, until the consumer is closed."""
 
     def __init__(
-        self, reading: BatchReading, take: Callable[[], Item | None], loop: LoopWatch | None = None
+        self, reading: BatchReading, take: Callable[[], Item | None], loop: object | None = None
     ) -> None:
         self._reading = reading
         self._take = take

@@ -27,8 +27,10 @@ class ReadingOptions(TypedDict, total=False):
     start: Literal["earliest", "latest"] | datetime
     """The start position in partitions without a committed offset, or without a group; "earliest" by default.
     """
-    commit: Literal["processed", "manual"]
-    """Whether offsets are committed as records are processed, which is the default, or by `commit()` only."""
+    commit: Literal["on_next", "processed", "manual"]
+    """What lets a record's offset be committed, beside `commit()` and a transaction. With "on_next", asking
+    for the next record. With "processed", the default, also a clean close. With "manual", nothing.
+    """
     commit_every_s: float
     """Seconds between automatic commits, 5 by default. Offsets are also committed when partitions are revoked
     and on close.

@@ -1,0 +1,38 @@
+"""What a consumer asks about its reader, and the answers for `commit="on_next"`, which observes nothing."""
+
+from __future__ import annotations
+
+from rivven_client.consumer.buffer import RecordBuffer
+
+
+class ReaderWatch:
+    """Takes no close for a sign of success, so it need not know who reads, or how their loop has ended."""
+
+    def note_owner(self) -> None:
+        """Notes the task that enters `async with`."""
+
+    def note_reader(self) -> None:
+        """Notes that the caller reads."""
+
+    def note_task(self) -> None:
+        """Like `note_reader`, but fast enough for each record while the same task reads."""
+
+    def note_failure(self) -> None:
+        """Notes that the program has failed on what it has in hand."""
+
+    def watch_loop(self) -> object | None:
+        """For `__iter__` and `__aiter__`: returns what the iterator must hold until it is dropped, if any."""
+        return None
+
+    def close_is_clean(self) -> bool:
+        """Whether a close by the caller shows that what is in hand was processed."""
+        return False
+
+
+def watch_for(commit: str, buffer: RecordBuffer) -> ReaderWatch:
+    """Returns the watch for this value of the option `commit`."""
+    if commit == "on_next":
+        return ReaderWatch()
+    from rivven_client.consumer.clean_close import FrameWatch  # Only these modes read frames and bytecode.
+
+    return FrameWatch(buffer)
