@@ -6,9 +6,12 @@ run on. The next block processes the same input, so what these *stragglers* send
 - A task inherits the context in which it was made, so a context variable names its transaction.
 - A thread inherits nothing, and a pool's thread rightly serves one block after another. So we follow the
   *call* that a thread runs, which its outermost frame identifies. A call that runs at a block's end, and did
-  not at its start, is a straggler.
+  not at its start, is a straggler. Only the frame tells a pool's late call from its next one.
 
 Other work, such as a task that is older than the block, sends into whichever transaction is open.
+
+Only the blocking producer follows threads, and a send looks at its stack only after a block has left one
+behind.
 """
 
 from __future__ import annotations
@@ -58,8 +61,10 @@ class Stragglers:
         """Raises Refused if the caller is a straggler. The open transaction is not affected."""
         if (transaction := self._begun_in.get()) is not None:
             is_late = transaction.left
-        else:
+        elif self._late_calls:
             is_late = _outermost_call(inspect.currentframe()) in self._late_calls
+        else:
+            is_late = False
         if is_late:
             raise Refused(
                 "not sent: this task or thread was begun in a transaction that has ended; "
