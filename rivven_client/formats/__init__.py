@@ -53,9 +53,12 @@ class _Text:
 
 
 class _Json:
+    # `json.dumps` would make an encoder with these options for each value.
+    _encoder = json.JSONEncoder(ensure_ascii=False, separators=(",", ":"))
+
     def dump(self, value: Any) -> bytes:
         try:
-            return json.dumps(value, ensure_ascii=False, separators=(",", ":")).encode()
+            return self._encoder.encode(value).encode()
         except (TypeError, ValueError, RecursionError) as error:
             raise _wrong_type_error(value, "the value must be something that JSON can hold") from error
 

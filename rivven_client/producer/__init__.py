@@ -17,6 +17,7 @@ from __future__ import annotations
 import asyncio
 import time
 import weakref
+from asyncio import Future
 from collections.abc import AsyncIterator, Callable, Mapping
 from contextlib import asynccontextmanager, suppress
 from datetime import timedelta
@@ -31,6 +32,7 @@ from rivven_client.failures import ClientFailed, FailureKind, Refused
 from rivven_client.fork_and_exit import notice_fork, register_after_fork
 from rivven_client.formats import BYTES, Format, Sendable
 from rivven_client.producer.core import (
+    ANY_PARTITION,
     NO_OPTIONS,
     Headers,
     OnFailure,
@@ -231,7 +233,7 @@ class Producer(_Producing, Generic[Sendable]):
         """Runs the blocking transaction steps in order, even if their caller was cancelled."""
         self._aborting = False
         self._stragglers = Stragglers()
-        self._answer, self._begin = self._on_delivery, self._sender.begin  # bound once, for all records
+        self._answer = self._on_delivery  # bound once, for all records
 
     def send(
         self,
@@ -249,20 +251,26 @@ class Producer(_Producing, Generic[Sendable]):
         Records with one key, or for one partition, are written in the order of the calls, awaited or not.
         A queue starts the job only after `delay`, in seconds.
         """
+        sender = self._sender
         loop = self._loop
         if loop is None or self._idle or get_ident() != self._thread or not loop.is_running():
             loop = self._running_loop()
-            self._sender.poll_and_advance()  # Notice an outage first, to know that the record was never sent.
-        if self._sender.transactional:
+            sender.poll_and_advance()  # Notice an outage first, to know that the record was never sent.
+        if sender.transactional:
             self._stragglers.check_caller()
-        answer: asyncio.Future[Sent] = asyncio.Future(loop=loop)
+        answer: Future[Sent] = Future(loop=loop)
         # A bound method is one object and `partial` is three, which counts when it is done for every record.
         callback = MethodType(self._answer, answer)
-        if headers is None and partition is None and timestamp_ms is None and delay is None:
-            self._begin(topic, value, key, NO_OPTIONS, callback)
+        if headers is not None or partition is not None or timestamp_ms is not None or delay is not None:
+            sender.begin(topic, value, key, record_options(headers, partition, timestamp_ms, delay), callback)
+        elif sender.is_direct and sender.dump is None:
+            try:  # This is the fast path of `begin`, whose call would be a fifth of the work here.
+                sender.produce(topic, value, key, ANY_PARTITION, callback)
+                sender.handed_over += 1
+            except sender.not_taken:
+                sender.begin(topic, value, key, NO_OPTIONS, callback)
         else:
-            options = record_options(headers, partition, timestamp_ms, delay)
-            self._begin(topic, value, key, options, callback)
+            sender.begin(topic, value, key, NO_OPTIONS, callback)
         if self._idle:
             self._start_fast_polling()
         return answer

@@ -197,20 +197,23 @@ class Sender:
         from confluent_kafka import KafkaException
 
         self._broken = KafkaException
+        self.not_taken = (BufferError, KafkaException, *_WRONG)
+        """What `produce` raises for a record that needs the slow path of `begin`."""
         self._settings = producer_settings(options, transactional_id)
         self.transactional = "transactional.id" in self._settings
         values = options.get("values", BYTES)
         self._codec = codec_of(values, self._profile)
-        self._dump = None if values is BYTES else self._codec.encode if self._codec else values.dump
+        self.dump = None if values is BYTES else self._codec.encode if self._codec else values.dump
         self._payloads = options.get("payloads")
         if self._codec is not None and self._payloads is not None:
             self._codec.is_sealed_whole = self._payloads.seals_whole_value
         self.reports_plain_values = False
         """Whether the report of a failed record has its value from before `payloads` encrypted it."""
         self._waiting: deque[_HeldRecord] = deque()
-        self._free = False
+        self.is_direct = False
         """Whether new records may be passed straight to librdkafka, without waiting in the sender's own
-        queue."""
+        queue. If there is no `dump` either, a caller may save the call of `begin`: it calls `produce`, and
+        counts the record in `handed_over`."""
         self._admits = not self.transactional
         self._has_had_a_record = False
         """Whether this process has given it a record."""
@@ -255,7 +258,7 @@ class Sender:
         """The records that librdkafka got late, oldest first. It does not know their deadlines."""
         self._retentions = Retentions(self._profile)
         self._files = Watched(self._connection.files())
-        self._handed_over = self._answered = 0
+        self.handed_over = self._answered = 0
         self._attach_client(self._connection.producer(self._settings))
         self.ended = False
         """Whether librdkafka's producer is unusable, as after a fatal error, and must be replaced."""
@@ -279,8 +282,8 @@ class Sender:
 
     def _attach_client(self, client: Producer) -> None:
         self._client = client
-        self._produce = client.produce
-        self._handed_over = self._answered = self._all_answered = 0
+        self.produce: Callable[..., None] = client.produce
+        self.handed_over = self._answered = self._all_answered = 0
         self._may_write = True
 
     def check_open(self) -> None:
@@ -315,8 +318,8 @@ class Sender:
 
     def _release_client(self) -> None:
         if not self._dormant:
-            self._dormant, self._free, self._next = True, False, None
-            del self._client, self._produce
+            self._dormant, self.is_direct, self._next = True, False, None
+            del self._client, self.produce
 
     @property
     def holds_back(self) -> bool:
@@ -353,7 +356,7 @@ class Sender:
 
     def close_block(self) -> None:
         """Refuses records until the next transaction, and fails those not yet passed to librdkafka."""
-        self._admits = self._free = False
+        self._admits = self.is_direct = False
         self._fail_waiting(
             Unavailable("the record was not sent: the transaction was aborted", FailureKind.BUSY)
         )
@@ -376,22 +379,22 @@ class Sender:
         `options` come from `record_options`. Errors of the value format are raised.
         """
         try:
-            content = value if self._dump is None or value is None else self._dump(value)
+            content = value if self.dump is None or value is None else self.dump(value)
         except Exception as error:
             self.failure(_produce_failure(error, topic), topic)  # A transaction must not commit without it.
             raise
         # Nearly all records take this path, so it has as few steps as possible.
-        if self._free and type(options) is not Delayed:
+        if self.is_direct and type(options) is not Delayed:
             try:
                 if options:
-                    self._produce(topic, content, key, on_delivery=answer, **options)
+                    self.produce(topic, content, key, on_delivery=answer, **options)
                 else:
                     # Positional arguments take half the time.
-                    self._produce(topic, content, key, ANY_PARTITION, answer)
-            except (BufferError, self._broken, *_WRONG):
+                    self.produce(topic, content, key, ANY_PARTITION, answer)
+            except self.not_taken:
                 pass  # The slow path below handles it.
             else:
-                self._handed_over += 1
+                self.handed_over += 1
                 return
         self.check_open()
         if not self._admits:
@@ -424,13 +427,13 @@ class Sender:
     def begin_flush(self) -> PendingFlush:
         """Returns a flush of the records so far. The caller removes it from `flushes` when it has waited."""
         self.flushes.append(flush := PendingFlush())
-        self._free = False
+        self.is_direct = False
         return flush
 
     def _update_fast_path(self) -> None:
         # The first record, and the first of each transaction, must take the slow path, which notes it.
         is_noted = self.sent_in_block if self.transactional else self._has_had_a_record
-        self._free = (
+        self.is_direct = (
             self._admits
             and is_noted
             and not self.flushes
@@ -456,8 +459,8 @@ class Sender:
             return 0
         now = time.monotonic()
         if not len(self._client):
-            self._all_answered = self._handed_over
-        if self._all_answered == self._handed_over and not self._waiting:
+            self._all_answered = self.handed_over
+        if self._all_answered == self.handed_over and not self._waiting:
             self._idle_at = now
         if self._outage.since is not None:
             self._start_outage_probe(now)
@@ -518,7 +521,7 @@ class Sender:
     def _start_outage_probe(self, now: float) -> None:
         """Starts a thread that probes for a connection, and notes which records cannot have been sent."""
         since = self._outage.since
-        if self._all_answered == self._handed_over:
+        if self._all_answered == self.handed_over:
             self._unsent = since, -math.inf
         elif self._unsent[0] != since:
             self._unsent = since, now + 1  # The age of a record is known only roughly.
@@ -694,7 +697,7 @@ class Sender:
                 return False
             answer(_produce_failure(error, topic), _message(topic, value, key))
             return True
-        self._handed_over += 1
+        self.handed_over += 1
         return True
 
     def _encoded_schema_id(self, codec: SchemaCodec[Any], topic: str) -> bytes | None:
@@ -732,7 +735,7 @@ class Sender:
     def _check_periodically(self, now: float) -> None:
         """The periodic check: fails pending records after a refused login or a long outage, and prepares a
         new client after a certificate change."""
-        answered = self._handed_over - len(self._client)
+        answered = self.handed_over - len(self._client)
         refusal = self._connection.refusal()
         if answered > self._answered:
             self._connection.accepted()
@@ -744,13 +747,13 @@ class Sender:
                 self._fail_all_records(refusal)
         elif self._outage.has_lasted_too_long(self._idle_at):
             self._fail_all_records(self._connection.unreachable())
-        self._answered = self._handed_over - len(self._client)
+        self._answered = self.handed_over - len(self._client)
         if self._next is not None:
             if now - self._next_since > CHANGE_S_MAX:
                 call_blocking(self._client.purge)
         elif not self.transactional and (self._files.changed() or self.ended):
             try:
-                self._next, self._free = self._connection.producer(self._settings), False
+                self._next, self.is_direct = self._connection.producer(self._settings), False
             except ClientFailed:
                 return  # The files are half replaced; retry at the next check.
             self._next_since = now
@@ -809,7 +812,12 @@ def record_options(
     if headers is None and partition is None and timestamp_ms is None and delay is None:
         return NO_OPTIONS
     found: dict[str, Any] = {}
-    if headers is not None:
+    # The usual types come first, because asking an abstract class costs as much as the rest of this call.
+    if isinstance(headers, dict):
+        found["headers"] = list(headers.items())
+    elif isinstance(headers, list):
+        found["headers"] = list(headers)
+    elif headers is not None:
         pairs = headers.items() if isinstance(headers, Mapping) else headers
         found["headers"] = list(pairs) if isinstance(pairs, Iterable) else [pairs]  # which is refused later
     if partition is not None:

@@ -162,6 +162,17 @@ async def test_second_running_event_loop_is_refused_before_it_sends(login, topic
     assert stored() == [b"before", b"after"]
 
 
+async def test_busy_producer_refuses_a_wrong_value_and_keeps_what_finds_no_room(login, topic, stored):
+    values = [b"%d" % number for number in range(10)]
+    async with Producer(settings={"queue.buffering.max.messages": 3}, **login) as producer:
+        first = producer.send(topic, values[0])
+        wrong = producer.send(topic, 7)
+        await asyncio.gather(first, *[producer.send(topic, value) for value in values[1:]])
+        with pytest.raises(Refused, match="bytes or a text"):
+            await wrong
+    assert stored() == values
+
+
 async def test_task_that_outlives_its_transaction_cannot_send_into_the_next(login, topic, stored):
     next_is_open = asyncio.Event()
 
