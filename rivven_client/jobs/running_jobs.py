@@ -1,7 +1,9 @@
 """The jobs that run in one worker. Each runs only once at a time, and within its time limit.
 
 A job can be delivered again while its handler still runs, if its lock has expired. The handler is then not
-started twice: the newest delivery gets the outcome of the run that is under way.
+started twice: the newest delivery gets the outcome of the run that is under way. If a slow run has succeeded
+already, a later delivery succeeds without running. That is usual after a handler has held the interpreter's
+lock: librdkafka fetches on, while nothing renews the job's lock.
 
 A run that passes its limit, or loses its lock, is cancelled if that is possible. If it cannot be cancelled,
 or does not end within `CANCEL_S`, it *hangs*: its delivery is reported as failed, but it keeps its slot until
@@ -10,6 +12,7 @@ the handler returns.
 
 from __future__ import annotations
 
+import hashlib
 import logging
 import math
 import threading
@@ -31,6 +34,8 @@ TimedOut = Callable[[Job[Any], JobTimedOut], object]
 
 CANCEL_S = 5.0
 """How long a cancelled job may take to end, before it counts as hung."""
+SUCCESSES_MAX = 2_000
+"""How many slow jobs a worker remembers as done: twice its highest concurrency."""
 
 _now = time.monotonic
 _log = logging.getLogger("rivven_client")
@@ -53,6 +58,7 @@ class _JobRun:
     due: float
     """The time at which the running job is cancelled for its time limit or, if it has been cancelled, at
     which it counts as hung."""
+    began: float
     verdict: BaseException | None = None
     """The reason why the worker has cancelled the running job.
 
@@ -76,17 +82,25 @@ class JobRuns:
         """How many accepted jobs still have work in the process, as a Taskiq task has after an early
         acknowledgement. They take no slot, but a suspect is not alone beside them.
         """
+        self.slow_s = math.inf
+        """The running time from which a job's lock may have expired, so that its success is remembered."""
+        self._successes: dict[bytes, int] = {}
+        """The delivery in which each slow job has succeeded, by the job's digest, oldest first."""
         self._limit_s, self._start, self._cancel = limit_s, start, cancel
         self._runs: dict[Hashable, _JobRun] = {}
         self._lock = threading.RLock()
 
     def start(self, jobs: list[Job[Any]], report: Report) -> None:
-        """Starts the jobs. One that runs already is not started again, and gets the outcome of that run."""
+        """Starts the jobs. One that runs or has succeeded is not started again, and gets that outcome."""
         new, keys = [], {}
         with self._lock:
             for job in jobs:
-                if (run := self._runs.get(key := job.identity)) is None:
-                    self._runs[key], keys[id(job)] = _JobRun(job, (job, report), _now() + self._limit_s), key
+                if self._has_succeeded(job):
+                    report((job, None))
+                elif (run := self._runs.get(key := job.identity)) is None:
+                    now = _now()
+                    self._runs[key] = _JobRun(job, (job, report), now + self._limit_s, now)
+                    keys[id(job)] = key
                     new.append(job)
                 elif run.delivery is None:
                     why = JobTimedOut("an earlier run of the job still hangs in this worker")
@@ -96,6 +110,17 @@ class JobRuns:
                     tell((earlier, LockExpired("the job runs on, and its next delivery gets the outcome")))
         if new:
             self._start(new, partial(self._on_job_end, keys))
+
+    def _has_succeeded(self, job: Job[Any]) -> bool:
+        """Whether an earlier delivery has succeeded here. After a reset of the group, the count restarts."""
+        if job.deliveries == 1 or not self._successes:
+            return False
+        return self._successes.get(_digest(job.identity), math.inf) < job.deliveries
+
+    def _remember_success(self, identity: Hashable, deliveries: int) -> None:
+        self._successes[_digest(identity)] = deliveries
+        if len(self._successes) > SUCCESSES_MAX:
+            del self._successes[next(iter(self._successes))]
 
     def has(self, job: Job[Any]) -> bool:
         """Whether a handler still runs for any delivery of this job."""
@@ -166,7 +191,10 @@ class JobRuns:
     def _on_job_end(self, keys: dict[int, Hashable], outcome: tuple[Job[Any], BaseException | None]) -> None:
         job, error = outcome
         with self._lock:
-            run = self._runs.pop(keys.pop(id(job)))
+            key = keys.pop(id(job))
+            run = self._runs.pop(key)
+            if error is None and run.verdict is None and _now() - run.began > self.slow_s:
+                self._remember_success(key, job.deliveries)
             if run.delivery is None:
                 self.hung -= 1
                 return
@@ -174,3 +202,8 @@ class JobRuns:
             run.verdict.__cause__, error = error, run.verdict  # The cause shows where the job has waited.
         latest, report = run.delivery
         report((latest, error))
+
+
+def _digest(identity: Hashable) -> bytes:
+    """Stands for a job's identity, which has the whole record."""
+    return hashlib.sha256(repr(identity).encode()).digest()

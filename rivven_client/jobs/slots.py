@@ -130,6 +130,7 @@ class JobSlots:
         try:
             if not state.stopping:
                 state.terms = prepare_group(connection, state.group, state.topics)
+                self.runs.slow_s = state.quick_s
                 if until_empty:
                     asking = with_admin_api(Connection(state.profile, program="rivven-client"))
                     threading.Thread(

@@ -25,6 +25,14 @@ The runs of a window never overlap, and only available records are locked, so a 
 No timer ends a lock. `release_expired_locks` makes the records of expired locks available, and commands apply
 it to the stored window before they decide.
 
+Late finishes
+-------------
+In a group of jobs, an expired lock stays in the stored window for as long as its job is available
+(`keep_expired_locks`). It keeps nobody from fetching the job, but its holder may still accept the job, or
+renew the lock (`counts_late`). Whatever else happens to the job replaces the lock: a new delivery, a reset,
+or a failure for good, which is stored before its dead letter is written. So a late acknowledgement never
+meets another delivery or a letter. Other share groups refuse it, as Kafka does.
+
 Spare deliveries
 ----------------
 When a job kills its worker's process, the locks of all jobs in that process expire. So that this costs no
@@ -204,13 +212,44 @@ def release_expired_locks(window: Window, terms: Terms) -> Window:
     runs = []
     for stored in window.runs:
         run = stored
-        if run.holder and run.until_ms <= terms.steady_ms:
+        if is_expired(run, terms):
             run = interrupt_lock(run, terms)
         if is_exhausted(run, terms):
             run = run._replace(until_ms=ATTEMPTS_EXHAUSTED)
         if terms.dead_letters or not is_archiving(run):
             runs.append(run)
     return window._replace(runs=_merge_runs(runs))
+
+
+def is_expired(run: Run, terms: Terms) -> bool:
+    return bool(run.holder) and run.until_ms <= terms.steady_ms
+
+
+def counts_late(verdict: AcknowledgeType, terms: Terms) -> bool:
+    """Whether the holder of an expired lock may still acknowledge in this way. A failure comes too late,
+    because the expiry has counted as one already.
+    """
+    return terms.jobs and verdict in (AcknowledgeType.ACCEPT, AcknowledgeType.RENEW)
+
+
+def is_in_time(run: Run, verdict: AcknowledgeType, terms: Terms) -> bool:
+    return not is_expired(run, terms) or counts_late(verdict, terms)
+
+
+def keep_expired_locks(before: Window, after: Window, terms: Terms) -> Window:
+    """Returns the delivery state to store for a command that has turned `before` into `after`: the jobs that
+    it has only released from an expired lock get that lock back.
+    """
+    expired = {Span(run.first, run.end): run for run in before.runs if is_expired(run, terms)}
+    if not expired:
+        return after
+    runs = []
+    for run, span in split_runs(after.runs, list(expired)):
+        if span is not None and is_available(run):
+            runs.append(expired[span]._replace(first=run.first, end=run.end))
+        else:
+            runs.append(run)
+    return after._replace(runs=_merge_runs(runs))
 
 
 def interrupt_lock(run: Run, terms: Terms) -> Run:
@@ -410,7 +449,8 @@ def _surviving_runs(window: Window, offer: Offer) -> tuple[list[Run], int]:
 
 
 def acknowledge(window: Window, spans: Sequence[Span], terms: Terms) -> tuple[Window, bool]:
-    """Applies a share consumer's acknowledgements, which must be ascending and disjoint.
+    """Applies a share consumer's acknowledgements, which must be ascending and disjoint, to a window that
+    still has its expired locks.
 
     Returns the partition's new delivery state, and whether the member held the locks of all those records. If
     it did not, nothing changes. Only a share group that runs jobs applies the rest, because its member must
@@ -421,7 +461,7 @@ def acknowledge(window: Window, spans: Sequence[Span], terms: Terms) -> tuple[Wi
     for run, span in split_runs(window.runs, spans):
         if span is None:
             runs.append(run)
-        elif holds_lock(run, terms):
+        elif holds_lock(run, terms) and is_in_time(run, span.verdict, terms):
             not_held -= run.end - run.first
             # ACCEPT has no case, and neither has GAP without jobs: leaving the run out finishes it.
             if span.verdict is AcknowledgeType.RELEASE:

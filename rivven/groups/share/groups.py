@@ -201,6 +201,8 @@ class ShareGroups:
                 reply: Any = _apply_worker_acks(group, command, changes, reported_causes, terms, now.date_ms)
             else:
                 reply = self._reply(group, command, changes, now)
+            if changes and not isinstance(command, SetWindows | CopyProgress):
+                self._keep_expired_locks(group, changes, steady_ms)
             if changes and not request.writable:
                 raise RivvenError(
                     "the coordinator cannot write: its disk is full, or too few replicas are in sync",
@@ -226,6 +228,18 @@ class ShareGroups:
             )
             return Outcome(events, (seen,), ((ticket, reply),), seen.deadline)
         return Outcome(events, timed + kept, ((ticket, reply),))
+
+    def _keep_expired_locks(self, group: ShareGroup, changes: _Changes, steady_ms: int) -> None:
+        """Leaves the expired locks of available jobs in the changed windows, for a late finish."""
+        if not has_jobs(self._image(), group.group_id):
+            return
+        terms = terms_of(self._image(), group.group_id, "", steady_ms)
+        for partition, after in _changed_windows(changes):
+            if (before := group.window(partition, terms)) is None:
+                continue
+            changes[partition] = delivery.keep_expired_locks(before, after, terms)
+            if changes[partition] == before:
+                del changes[partition]
 
     def _failure_causes(
         self, group: ShareGroup, changes: _Changes, reported_causes: Causes, principal: str, steady_ms: int
@@ -598,11 +612,11 @@ def _acknowledge(group: ShareGroup, command: Acknowledge, changes: _Changes, ter
     codes = []
     for partition, spans in _limit_to_one_command(group, command.spans):
         old = group.window(partition, terms) or Window(0)
-        window = delivery.release_expired_locks(old, terms)
         if command.unsent:
+            window = delivery.release_expired_locks(old, terms)
             window, held_all = delivery.release_undelivered(window, spans, terms), True
         else:
-            window, held_all = delivery.acknowledge(window, spans, terms)
+            window, held_all = delivery.acknowledge(old, spans, terms)
         codes.append(ErrorCode.NONE if held_all else ErrorCode.INVALID_RECORD_STATE)
         if not (held_all or terms.jobs):
             window = old  # A refused acknowledgement writes nothing, not even the expiry of locks.

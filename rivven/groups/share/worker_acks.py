@@ -7,7 +7,7 @@ Terms
 -----
 - A worker's acknowledgement, which may also be a lock renewal, is about one delivery of a record. The
   worker's first one takes the lock over from the member. It is *stale*, and changes nothing, if that delivery
-  is over.
+  is over. An accept or a renewal is not stale merely because the lock has expired (`delivery`).
 - An insured lock spares its job if it ends without an outcome (`delivery`). Each renewal says anew whether
   the lock is insured.
 - A failed run has its reason, such as REJECTED, in place of its lock's end `until_ms`.
@@ -21,7 +21,15 @@ from typing import Annotated, Literal, NamedTuple
 from msgspec import Meta, Struct
 
 from rivven.groups.share import delivery
-from rivven.groups.share.delivery import ATTEMPTS_EXHAUSTED, REJECTED, Run, Span, Terms, Window
+from rivven.groups.share.delivery import (
+    ATTEMPTS_EXHAUSTED,
+    REJECTED,
+    AcknowledgeType,
+    Run,
+    Span,
+    Terms,
+    Window,
+)
 from rivven.groups.share.waiting_jobs import WaitingJob
 
 CAUSE_CHARACTERS_MAX = 1_000
@@ -100,8 +108,11 @@ def apply(
     applied = []
     waiting = []
     spans = [Span(offset, offset + 1) for offset in by_offset]
-    for run, span in delivery.split_runs(delivery.release_expired_locks(window, terms).runs, spans):
+    for run, span in delivery.split_runs(window.runs, spans):
         if span is None or not matches_current_delivery(ack := by_offset[span.first], run, sent.holder):
+            runs.append(run)
+            continue
+        if not delivery.is_in_time(run, AcknowledgeType[ack.verdict.upper()], terms):
             runs.append(run)
             continue
         applied.append(ack)

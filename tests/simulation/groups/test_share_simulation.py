@@ -4,7 +4,8 @@ No record is lost, held twice at once, delivered after its acknowledgement, or d
 seeds the group has a dead-letter topic, which must get exactly the rejected and the given-up records.
 In a group of jobs, workers also send notes, which arrive late, twice or never. Its jobs may wait
 for their time: none starts early, and none vanishes without a dead letter. An insured lock that ends without
-an outcome never ends a job's last attempt, and yet no job is delivered for ever.
+an outcome never ends a job's last attempt, and yet no job is delivered for ever. The holder of a job's
+expired lock can accept the job or renew the lock, until the job is delivered again or has failed for good.
 """
 
 import random
@@ -106,6 +107,7 @@ class World:
         for run in group.windows.get(PLACE, delivery.Window(0)).runs:
             for offset in range(run.first, run.end) if run.holder else ():
                 assert offset not in self.letters, "locked again after its letter"
+                assert offset in self.locks, "locked again after its end"
                 assert self.locks[offset][0] == run.holder.removeprefix(delivery.INSURED), "wrong holder"
                 held.add(offset)
         for offset in held:
@@ -165,6 +167,22 @@ class World:
         member, until = self.locks.get(offset, (None, 0))
         return member if until > self.now else None
 
+    def late_holder(self, offset):
+        """Who may still finish a job whose lock has expired."""
+        if not self.jobs or offset not in self.locks or self.holder(offset):
+            return None
+        if self.is_used_up(offset) or not self.exists(offset):
+            # It has failed for good once any command has noticed that.
+            runs = self.machine.share_groups["g"].windows[PLACE].runs
+            if not any(run.holder for run in runs if run.first <= offset < run.end):
+                return None
+        assert offset not in self.letters | self.gone, "locked again after its letter"
+        return self.locks[offset][0]
+
+    def owner(self, offset, verdict):
+        """Whose acknowledgement of this kind counts."""
+        return self.holder(offset) or (self.late_holder(offset) if verdict in ("accept", "renew") else None)
+
     def acquire(self, member):
         self.read(member)
         if not self.offers:
@@ -189,15 +207,20 @@ class World:
         pass
 
     def acknowledge(self, member, verdicts=tuple(AcknowledgeType)):
-        odds = {offset: 0.7 if self.holder(offset) == member else 0.01 for offset in sorted(self.counts)}
+        odds = dict.fromkeys(sorted(self.counts), 0.01)
+        for offset, (holder, until) in self.locks.items():
+            if holder == member:
+                odds[offset] = 0.7 if until > self.now else 0.2
         chosen = [offset for offset in odds if self.random.random() < odds[offset]]
         spans = [Span(offset, offset + 1, self.random.choice(verdicts)) for offset in chosen]
         closing = self.random.random() < 0.2
+        held = [span for span in spans if self.owner(span.first, span.verdict.name.lower()) == member]
         for code in self.ask(Acknowledge(member, [(PLACE, spans)], closing), may_crash=True) or ():
-            assert (code == 0) == all(self.holder(offset) == member for offset in chosen), "wrong answer"
-            held = [span for span in spans if self.holder(span.first) == member]
+            assert (code == 0) == (held == spans), "wrong answer"
             for offset, _, verdict in held if self.jobs or not code else ():
-                self.locks[offset] = member, self.now + LOCK_MS * (verdict is AcknowledgeType.RENEW)
+                self.locks[offset] = member, self.now + LOCK_MS
+                if verdict is not AcknowledgeType.RENEW:
+                    del self.locks[offset]
                 if verdict not in (AcknowledgeType.RENEW, AcknowledgeType.RELEASE):
                     self.finished.add(offset)
                 if verdict is AcknowledgeType.REJECT:
@@ -205,7 +228,7 @@ class World:
                 if verdict is AcknowledgeType.GAP:
                     self.skipped.add(offset)
             if closing:
-                self.locks = {offset: lock for offset, lock in self.locks.items() if lock[0] != member}
+                self.locks = {at: lock for at, lock in self.locks.items() if self.holder(at) != member}
 
     def reject(self, member):
         self.join(member)
@@ -302,7 +325,7 @@ class JobWorld(World):
     def note(self, member):
         sent = {}
         for (worker, offset, count), (serial, taken) in self.known.items():
-            odds = 0.6 if self.present.get(offset) == serial and self.holder(offset) else 0.15
+            odds = 0.6 if self.present.get(offset) == serial and offset in self.locks else 0.15
             if worker == WORKERS[member] and self.random.random() < odds:
                 verdict = self.random.choice(["renew"] * 6 + ["accept", "release", "reject"])
                 note = self.varied(
@@ -332,14 +355,16 @@ class JobWorld(World):
         valid = {
             receipt: (serial, note)
             for receipt, (serial, note) in sent.items()
-            if self.present.get(note.offset) == serial and self.holder(note.offset)
+            if self.present.get(note.offset) == serial and self.owner(note.offset, note.verdict)
         }
         for code in self.ask(ApplyWorkerAcks([(PLACE, command)]), may_crash=True) or ():
             assert (code == 0) == (valid == sent), "wrong answer"
             for receipt, (serial, note) in valid.items():
                 renewed = note.verdict == "renew"
                 self.noted(note)
-                self.locks[note.offset] = command.holder, self.now + lock_ms(command.holder) * renewed
+                self.locks[note.offset] = command.holder, self.now + lock_ms(command.holder)
+                if not renewed:
+                    del self.locks[note.offset]
                 self.known[receipt] = serial, renewed or note.taken
                 if note.verdict in ("accept", "reject"):
                     self.finished.add(note.offset)
@@ -608,6 +633,31 @@ def test_share_group_simulation_detects_each_disabled_check_of_worker_status_upd
     with pytest.raises(AssertionError, match=harm):
         for seed in range(60):
             JobWorld(seed).run()
+
+
+def even_of_dead_letters(before, after, terms, keep=delivery.keep_expired_locks):
+    expired = [Span(run.first, run.end) for run in before.runs if delivery.is_expired(run, terms)]
+    parts = delivery.split_runs(after.runs, expired)
+    runs = (run._replace(until_ms=0) if span and delivery.is_archiving(run) else run for run, span in parts)
+    return keep(before, after._replace(runs=tuple(runs)), terms)
+
+
+@pytest.mark.medium
+@pytest.mark.parametrize(
+    ("world", "rule", "broken", "harm"),
+    [
+        (JobWorld, "keep_expired_locks", lambda before, after, terms: after, "wrong answer"),
+        (JobWorld, "keep_expired_locks", even_of_dead_letters, "locked again"),
+        (JobWorld, "counts_late", lambda verdict, terms: False, "wrong answer"),
+        (JobWorld, "counts_late", lambda verdict, terms: True, "wrong answer"),
+        (World, "counts_late", lambda verdict, terms: True, "wrong answer"),
+    ],
+)
+def test_share_simulation_detects_each_disabled_rule_of_late_finishes(monkeypatch, world, rule, broken, harm):
+    monkeypatch.setattr(delivery, rule, broken)
+    with pytest.raises(AssertionError, match=harm):
+        for seed in range(60):
+            world(seed).run()
 
 
 @pytest.mark.medium
