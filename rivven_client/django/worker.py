@@ -59,6 +59,11 @@ class DjangoWorker(Worker[bytes]):
         self._control.survive_exits()
 
     @property
+    def runs_a_task(self) -> bool:
+        """Whether a task runs, even one that the worker has given up."""
+        return bool(self._attempts)
+
+    @property
     def runs_an_async_task(self) -> bool:
         """Whether an `async def` task runs, even one that the worker has cancelled."""
         return bool(self._in_async_task)

@@ -323,6 +323,22 @@ def test_sigterm_lets_a_task_finish_and_ends_the_process_although_others_hang(si
     assert [each.attempts for each in found] == [1, 2, 2]
 
 
+def test_sigterm_ends_the_process_although_a_task_hangs_in_its_own_thread_pool(site, tmp_path):
+    options = {"prefix": site.prefix, "results": site.cache, "imports": [tasks.__name__]}
+    entry = BACKEND | {"OPTIONS": options | {"stop_timeout_s": 0}}
+    lines = ["INSTALLED_APPS = ['rivven_client.django']", f"TASKS = {{'default': {entry!r}}}"]
+    (tmp_path / "own_settings.py").write_text("\n".join(lines))
+    tasks.wait_in_a_pool.enqueue(str(tmp_path / "hangs"))
+    command = [sys.executable, "-m", "django", "rivven_worker", "--queue=default", "--settings=own_settings"]
+    with subprocess.Popen(command, cwd=tmp_path) as worker:
+        try:
+            until((tmp_path / "hangs.started").exists)
+            worker.terminate()
+            assert worker.wait(60) == 0
+        finally:
+            worker.kill()
+
+
 def test_encrypted_task_runs_and_neither_its_job_nor_its_dead_letter_shows_the_arguments(site, tmp_path):
     (keyring := keyring_at(str(tmp_path / "keys"))).create()
     payloads = Payloads(keyring)

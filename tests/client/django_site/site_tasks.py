@@ -3,6 +3,7 @@
 import asyncio
 import sys
 import time
+from concurrent.futures import ThreadPoolExecutor
 from functools import wraps
 from pathlib import Path
 
@@ -99,6 +100,12 @@ def wait_for_file(name):
     while not Path(name).exists():
         time.sleep(0.05)
     return name
+
+
+@task
+def wait_in_a_pool(name):
+    with ThreadPoolExecutor() as pool:
+        return pool.submit(wait_for_file.func, name).result()
 
 
 @task

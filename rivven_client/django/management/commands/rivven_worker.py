@@ -7,6 +7,7 @@ protect those of another worker beside it.
 from __future__ import annotations
 
 import math
+import threading
 from argparse import ArgumentParser
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
@@ -32,6 +33,8 @@ PATIENCE_S = 2.0
 """How long a job waits for the cache of results, before its task and again after it."""
 LAST_RESULTS_S = 10.0
 """How long a worker that has stopped waits for the cache to take its last results."""
+EXIT_S = 5.0
+"""How long the process may take to exit in the ordinary way while a task still runs."""
 WRITER_THREADS = 8
 
 _IN_A_TRANSACTION = (
@@ -54,11 +57,19 @@ class Command(BaseCommand):
         self._exit_if_held_up(0)
 
     def _exit_if_held_up(self, status: int) -> None:
-        """Django runs an async task on a thread that Python joins at its exit, however long that takes."""
-        if self._worker is not None and self._worker.runs_an_async_task:
-            with suppress(OSError):
-                self.stdout.flush()
+        """At its exit, Python joins the threads of every pool, however long that takes.
+
+        Django runs an async task on such a thread. Any other task may have a pool of its own.
+        """
+        if self._worker is None or not self._worker.runs_a_task:
+            return
+        with suppress(OSError):
+            self.stdout.flush()
+        if self._worker.runs_an_async_task:
             exit_without_joining(status)
+        deadline = threading.Timer(EXIT_S, exit_without_joining, [status])
+        deadline.daemon = True
+        deadline.start()
 
     def add_arguments(self, parser: ArgumentParser) -> None:
         parser.add_argument("--backend", default=DEFAULT_TASK_BACKEND_ALIAS, help="an alias in TASKS")
