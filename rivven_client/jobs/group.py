@@ -6,13 +6,13 @@ import logging
 import math
 import time
 from collections.abc import Mapping, Sequence
-from contextlib import suppress
+from contextlib import closing, suppress
 from dataclasses import replace
 from typing import TYPE_CHECKING, NamedTuple
 
 from rivven_client.admin.groups import alter_group, group_from_api, group_settings
 from rivven_client.admin.own_rights import may_on_group, sees_group_settings
-from rivven_client.admin.topics import partition_numbers
+from rivven_client.admin.topics import offset_bounds, partition_numbers
 from rivven_client.connection import Connection
 from rivven_client.failures import ClientFailed, FailureKind, NotAllowed, Refused
 from rivven_client.jobs.delays import retention_ms
@@ -26,6 +26,9 @@ _ISOLATION = "share.isolation.level"
 JOBS = "share.jobs.enable"
 MASKED = "share.jobs.masked"
 _DEAD_LETTERS = "errors.deadletterqueue.topic.name"
+
+ASK_S = 3.0
+"""How long a starting worker waits for the Admin API, which it needs only in order to warn."""
 
 _log = logging.getLogger("rivven_client")
 
@@ -64,9 +67,11 @@ def prepare_group(connection: Connection, group: str, topics: Sequence[str]) -> 
     if found is None:
         _log.warning(
             "the worker lacks DescribeConfigs on group %s. It assumes locks of %g s, renews none, and "
-            "cannot check that the group has a dead-letter topic, %s=earliest and %s=read_committed",
+            "cannot check that the group has a dead-letter topic, %s=earliest and %s=read_committed, or "
+            "that it obeys delays",
             *(group, GroupTerms().lock_s, _START, _ISOLATION),
         )
+        _warn_of_history(connection, group, topics, None)
         return GroupTerms()
     own, everything = found
     if _START not in everything:
@@ -96,8 +101,66 @@ def prepare_group(connection: Connection, group: str, topics: Sequence[str]) -> 
     lock_ms, limit = everything["share.record.lock.duration.ms"], everything.get("share.delivery.count.limit")
     deliveries_max = int(limit) if limit else math.inf
     renews_locks = own.get(JOBS) == "true"
+    if JOBS in everything and JOBS not in own:
+        _log.warning(
+            "group %s is not a queue's group, so it ignores delays and runs those jobs at once: check the "
+            "group's name, or run `rivven group alter %s --set %s=true`",
+            *(group, group, JOBS),
+        )
+    _warn_of_history(connection, group, topics, own)
     retentions = {topic: retention_ms(connection, topic) for topic in topics if renews_locks}
     return GroupTerms(int(lock_ms) / 1000, deliveries_max, committed_only, renews_locks, retentions)
+
+
+def _warn_of_history(
+    connection: Connection, group: str, topics: Sequence[str], own: Mapping[str, str] | None
+) -> None:
+    """Warns of each topic that has records, but no position of the group. It may be another group's queue.
+
+    A worker may not look at other groups. But `queue create` stores the position of a queue's own group, so
+    that gets no warning. `own` has the settings that are set on the group, if the worker may read them.
+    """
+    if own is not None and own.get(_START) == "latest":
+        return
+    may_be_queue = own is None or own.get(JOBS) == "true"
+    others = [topic for topic in topics if topic != group or not may_be_queue]
+    if not others:
+        return
+    begun = _begun_topics(connection, group)
+    is_new = own is not None and _START not in own  # Every worker leaves that setting.
+    if begun is None and not is_new:
+        if len(topics) > 1:
+            _log.warning(
+                "without the Admin API, the worker cannot tell whether group %s has read %s before. If not, "
+                "it also runs the jobs that another group has finished there",
+                *(group, ", ".join(others)),
+            )
+        return
+    for topic in others:
+        if topic not in (begun or ()) and _has_records(connection, topic):
+            _log.warning(
+                "group %s has never read %s, so it also runs the jobs that another group has finished there. "
+                "If %s is another group's queue, stop this worker and give it that group",
+                *(group, topic, topic),
+            )
+
+
+def _has_records(connection: Connection, topic: str) -> bool:
+    try:
+        starts, ends = offset_bounds(connection, topic, partition_numbers(connection, topic))
+    except ClientFailed:  # A partition without a leader must not keep the worker from the others.
+        return True
+    return starts != ends
+
+
+def _begun_topics(connection: Connection, group: str) -> set[str] | None:
+    """Returns the topics in which a share group has a position, or None if the Admin API does not tell."""
+    try:
+        with closing(with_admin_api(Connection(connection.profile, ASK_S, "rivven-client"))) as asking:
+            found = group_from_api(asking, group)
+    except ClientFailed:
+        return None
+    return set() if found is None else {each.topic for each in found.offsets if each.committed >= 0}
 
 
 def with_admin_api(connection: Connection) -> Connection:
@@ -111,7 +174,9 @@ def with_admin_api(connection: Connection) -> Connection:
     except ClientFailed as failure:
         reason = f"until_empty needs the Admin API, so give admin_url: {failure.reason}"
         raise Refused(reason, FailureKind.SETTINGS) from None
-    return Connection(replace(connection.profile, admin_url=url), program="rivven-client")
+    return Connection(
+        replace(connection.profile, admin_url=url), connection.timeout_s, program="rivven-client"
+    )
 
 
 def finished_up_to(
