@@ -10,8 +10,7 @@ from rivven_client import sync
 from tests.conformance.client import Client
 from tests.conformance.sharing import ACCEPT, Sharer, ask, configure, reset
 from tests.conformance.transactional import worst
-from tests.features.dead_letters.queues import copies, letters, queue
-from tests.features.dead_letters.test_notes import note
+from tests.features.dead_letters.queues import copies, letters, note, queue
 from tests.shipped.broker import ShippedBroker
 from tests.shipped.waiting import until
 from tests.shipped.workers import scram_login_of

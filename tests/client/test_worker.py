@@ -7,7 +7,6 @@ import socket
 import subprocess
 import sys
 import threading
-from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
 
 import pytest
@@ -36,7 +35,7 @@ from tests.shipped.plain_logins import PlainLoginBroker
 from tests.shipped.tenants import make_tenant
 from tests.shipped.threads import NewThreads
 from tests.shipped.waiting import until
-from tests.shipped.workers import login_of, scram_login_of
+from tests.shipped.workers import both, login_of, scram_login_of, with_threads
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(200)]
 
@@ -45,24 +44,6 @@ SETTINGS = {f"group.{LOCK}": 600_000, "group.share.max.record.lock.duration.ms":
     "group.share.min.record.lock.duration.ms": 100,
     "offsets.topic.num.partitions": 1,
 }
-
-
-def with_threads(*topics, **options):
-    worker = sync.Worker(*topics, **options)
-    return worker, worker.run
-
-
-def with_asyncio(*topics, handler, **options):
-    threads = ThreadPoolExecutor(32)
-
-    async def handle(job):
-        await asyncio.wrap_future(threads.submit(handler, job))
-
-    worker = Worker(*topics, handler=handle, **options)
-    return worker, lambda **how: asyncio.run(worker.run(**how))
-
-
-both = pytest.mark.parametrize("kind", [with_threads, with_asyncio])
 
 
 class Queue:

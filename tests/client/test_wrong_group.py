@@ -8,11 +8,10 @@ from rivven_client import sync
 from rivven_client.admin.security import Rule
 from rivven_client.client_thread import in_thread
 from rivven_client.jobs.queues import create_queue
-from tests.client.test_worker import both, with_threads
 from tests.conformance.client import fresh
 from tests.shipped.broker import ShippedBroker
 from tests.shipped.waiting import until
-from tests.shipped.workers import scram_login_of
+from tests.shipped.workers import both, scram_login_of, with_threads
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(200)]
 

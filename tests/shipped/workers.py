@@ -2,7 +2,10 @@
 
 import asyncio
 import inspect
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
+
+import pytest
 
 from rivven_client import Worker, sync
 from rivven_client.client_thread import in_thread
@@ -30,3 +33,21 @@ def working(name, handler, **options):
     finally:
         worker.stop()
         ended.result(60)
+
+
+def with_threads(*topics, **options):
+    worker = sync.Worker(*topics, **options)
+    return worker, worker.run
+
+
+def with_asyncio(*topics, handler, **options):
+    threads = ThreadPoolExecutor(32)
+
+    async def handle(job):
+        await asyncio.wrap_future(threads.submit(handler, job))
+
+    worker = Worker(*topics, handler=handle, **options)
+    return worker, lambda **how: asyncio.run(worker.run(**how))
+
+
+both = pytest.mark.parametrize("kind", [with_threads, with_asyncio])

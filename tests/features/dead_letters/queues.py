@@ -1,7 +1,11 @@
 """Share groups with dead letters, over the raw wire. A group is named like its topic."""
 
+import json
+
+from rivven.protocol import messages as m
 from tests.conformance.client import read_all
 from tests.conformance.sharing import REJECT, TAKES_LETTERS, Sharer, send_dead_letters
+from tests.conformance.transactional import settled, worst
 from tests.shipped.waiting import until
 
 
@@ -35,3 +39,18 @@ def copies(member, client=None):
     return [
         each.get("omitted", each["value"]) for each in letters(client or member.client, member.names.group)
     ]
+
+
+def commit(client, name, metadata, group=None):
+    kind = m.OffsetCommitRequest
+    part = kind.OffsetCommitRequestPartition(committed_metadata=metadata)
+    topic = kind.OffsetCommitRequestTopic(name=name, partitions=[part])
+    request = kind(group_id=group or name, generation_id_or_member_epoch=-1, topics=[topic])
+    return worst(settled(client, 9, request))
+
+
+def note(client, name, verdict, *offsets, worker="a", group=None, **fields):
+    notes = [{"offset": at, "delivery": 1, "verdict": verdict} | fields for at in offsets or [0]]
+    return commit(
+        client, name, "rivven-notes/1 " + json.dumps({"worker": worker * 64, "notes": notes}), group
+    )

@@ -9,8 +9,8 @@ from rivven.protocol import messages as m
 from rivven.types import Operation, ResourceType
 from tests.conformance.client import Client, fresh
 from tests.conformance.sharing import ACCEPT, Sharer, ask, configure, delete_offsets, reset
-from tests.conformance.transactional import settled, worst
-from tests.features.dead_letters.queues import copies, letters, queue
+from tests.conformance.transactional import worst
+from tests.features.dead_letters.queues import commit, copies, letters, note, queue
 from tests.shipped.broker import ShippedBroker
 from tests.shipped.tenants import admin_of, make_tenant
 
@@ -38,21 +38,6 @@ def holding(client, *values, jobs="true", **options):
     member = Sharer(client, name)
     assert len(member.wait()) == len(values)
     return name, member
-
-
-def commit(client, name, metadata, group=None):
-    kind = m.OffsetCommitRequest
-    part = kind.OffsetCommitRequestPartition(committed_metadata=metadata)
-    topic = kind.OffsetCommitRequestTopic(name=name, partitions=[part])
-    request = kind(group_id=group or name, generation_id_or_member_epoch=-1, topics=[topic])
-    return worst(settled(client, 9, request))
-
-
-def note(client, name, verdict, *offsets, worker="a", group=None, **fields):
-    notes = [{"offset": at, "delivery": 1, "verdict": verdict} | fields for at in offsets or [0]]
-    return commit(
-        client, name, "rivven-notes/1 " + json.dumps({"worker": worker * 64, "notes": notes}), group
-    )
 
 
 def test_job_lock_renewed_by_a_worker_outlives_its_group_member_and_blocks_an_offset_reset(admin):
