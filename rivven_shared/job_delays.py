@@ -53,3 +53,15 @@ def retention_hold_ms(retention_ms: int) -> int:
 def outlasts_hold(due_ms: float, timestamp_ms: float, retention_ms: int) -> bool:
     """Whether retention may delete an unfinished job's record before `due_ms`, although it waits for jobs."""
     return outlasts_retention(due_ms - retention_hold_ms(retention_ms), timestamp_ms, retention_ms)
+
+
+def retry_room_ms(retention_ms: int) -> int:
+    """Returns the part of the hold in which a delayed job's retries may start.
+
+    The rest is for its last run, and for the copy in its dead letter.
+    """
+    return retention_hold_ms(retention_ms) // 2
+
+
+def word_refusal(retention_ms: int) -> str:
+    return f"retention.ms={retention_ms} would remove the job before its delay ends"

@@ -8,9 +8,9 @@ from statistics import median, quantiles
 from threading import Timer
 
 from benches.harness.report import Report
-from rivven.records.job_delays import NOT_BEFORE_HEADER
 from rivven.testing import Broker
 from rivven_client import Job, sync
+from rivven_shared.job_delays import NOT_BEFORE_HEADER
 
 WAITING = 100_000
 ROUNDS, QUICK, SLOTS = 9, 8_000, 16

@@ -7,7 +7,9 @@ from functools import cache, partial
 from typing import TYPE_CHECKING
 
 from rivven.app.services import Services
+from rivven.background.retention_holds import RetentionHolds
 from rivven.cluster.retention import run_retention
+from rivven.http.relay.job_questions import FindUnfinishedJobs
 from rivven.log.compaction.compactor import Compactor
 from rivven.log.damage_check import LogChecker
 from rivven.log.partition_log import PartitionLog
@@ -35,7 +37,9 @@ def start_retention(s: Services) -> None:
     on_commit()
     s.metadata.on_commit(on_commit)
     seconds = min(segments_ms, producers_ms) / 1000
-    s.tasks.spawn(run_retention(s.replicas, directory, s.clock, seconds), "retention")
+    holds = RetentionHolds(s)
+    s.questions.add(FindUnfinishedJobs.answered_by(holds.answer))
+    s.tasks.spawn(run_retention(s.replicas, directory, s.clock, seconds, holds.refresh), "retention")
 
 
 def start_compaction(s: Services) -> Compactor:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
+from collections.abc import Awaitable, Callable
 
 from rivven.clock import Clock
 from rivven.cluster.replicas import Replicas
@@ -21,14 +22,28 @@ WORK_PER_PAUSE = 4_000
 WORK_OF_A_PARTITION = 60
 
 
-async def run_retention(replicas: Replicas, directory: LogDirectory, clock: Clock, seconds: float) -> None:
-    """Applies retention to all partitions every `seconds`, until cancelled."""
+async def run_retention(
+    replicas: Replicas,
+    directory: LogDirectory,
+    clock: Clock,
+    seconds: float,
+    refresh_holds: Callable[[], Awaitable[None]] | None = None,
+) -> None:
+    """Applies retention to all partitions every `seconds`, until cancelled.
+
+    `refresh_holds` tells the logs of unfinished jobs. It also runs at the start, because a tenant's full
+    quota applies retention between the passes.
+    """
+    if refresh_holds is not None:
+        await refresh_holds()
     while True:
         end = clock.monotonic() + seconds
         while (left := end - clock.monotonic()) > 0:
             await asyncio.sleep(min(left, SCARCE_SECONDS))
             if not directory.accepting:
                 break
+        if refresh_holds is not None:
+            await refresh_holds()
         await _retention_pass(replicas, clock)
 
 

@@ -232,6 +232,10 @@ class GroupCoordinator(Coordinator[GroupMachine]):
         history = self._rebalances.get(self._shard(self.shard_of(group_id)))
         return [] if history is None else history.ages_ms(group_id, self.steady_ms())
 
+    def share_group(self, group_id: str) -> ShareGroup | None:
+        """Returns a share group's committed state. Raises NotCoordinator."""
+        return self._shard(self.shard_of(group_id)).check().committed.share_groups.get(group_id)
+
     def share_groups(self) -> list[dict[str, ShareGroup]]:
         """The share groups of each shard that this node serves. They come from the state machine's deciding
         copy, because the committed copy does not know when record locks expire.

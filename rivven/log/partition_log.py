@@ -34,12 +34,13 @@ from rivven.log.store import LoadedLog, LogStore
 from rivven.log.writer import LogWriter
 from rivven.records.batch import NO_PRODUCER_ID
 from rivven.workers.threads import run_on_worker
+from rivven_shared.job_delays import retention_hold_ms
 
 
 class PartitionLog(LogStore):
     """A `LogStore` with its `writer` and `reader`, and the operations that need both store and writer."""
 
-    __slots__ = ("reader", "writer")
+    __slots__ = ("first_unfinished_job", "reader", "writer")
 
     def __init__(
         self, context: LogContext, topic_id: UUID, partition: int, config: TopicConfig, saved: CheckpointEntry
@@ -47,6 +48,12 @@ class PartitionLog(LogStore):
         super().__init__(context, topic_id, partition, config, saved)
         self.writer = LogWriter(self)
         self.reader = LogReader(self)
+        self.first_unfinished_job = LONG_MAX
+        """The offset from which a work queue may still need the records."""
+
+    def hold_ms(self, end: int) -> int:
+        """Returns how much longer than retention.ms a range of records that ends at `end` is kept."""
+        return retention_hold_ms(self.config.retention_ms) if end > self.first_unfinished_job else 0
 
     @property
     def replica_writer(self) -> ReplicaWriter:

@@ -81,7 +81,7 @@ class PartitionReclaim:
         number = next((number for number, each in enumerate(loaded.segments) if each.end_position), 0)
         segment = loaded.segments[number]
         end = min(loaded.end_of(number, log.log_end_offset), log.committed_end)
-        before_ms = max(0, self._tools.clock.expiry_ms() - age_ms) if age_ms >= 0 else 0
+        before_ms = max(0, self._tools.clock.expiry_ms() - age_ms - log.hold_ms(end)) if age_ms >= 0 else 0
         state = segment, start, log.committed_end, config
         is_known = state == self._searched and self._oldest_kept_ms >= before_ms
         if is_known or end <= start or segment.holes:

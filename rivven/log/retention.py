@@ -5,6 +5,7 @@ The partition's owner calls these functions on the event loop. They also forget 
 The new start is durable before a file is removed, so a crash can bring back files but never records. Nothing
 at or above the high watermark is deleted. A segment's age comes from its largest timestamp. The file's mtime
 is used instead if there is no timestamp, or if it lies in the future and the bucket keeps the records.
+A segment with unfinished jobs of a work queue may get older by `PartitionLog.hold_ms`.
 
 Terms
 -----
@@ -205,7 +206,8 @@ def _new_start(log: PartitionLog, loaded: LoadedLog, expiry_ms: int, bound: int)
     stays_remote = log.config.remote_storage_enable and bound < LONG_MAX
     for number, segment in enumerate(loaded.segments):
         end = loaded.end_of(number, log.log_end_offset)
-        too_old = age_max >= 0 and _expired(log, segment, expiry_ms, stays_remote=stays_remote)
+        hold_ms = 0 if stays_remote else log.hold_ms(end)
+        too_old = age_max >= 0 and _expired(log, segment, expiry_ms - hold_ms, stays_remote=stays_remote)
         too_much = size_max >= 0 and excess >= segment.end_position > 0
         if not (too_old or segment.end_position):
             # An empty segment is deleted only with a later one. Moving the log start for it alone would reset

@@ -8,8 +8,8 @@ from rivven.records.batch import BatchHeader, batch_body, batch_spans, iterate_b
 from rivven.records.decode_errors import RecordsUnreadable
 from rivven.records.record import RecordSpan, record_at
 from rivven.records.search import STEP_BYTES
+from rivven_shared.job_delays import NOT_BEFORE_HEADER, allowance_ms, outlasts_retention
 
-NOT_BEFORE_HEADER = "rivven-not-before-ms"
 _NAME = NOT_BEFORE_HEADER.encode()
 
 DELAYS_MAX = 512
@@ -57,7 +57,7 @@ def delays_in(
                 if len(delays) >= DELAYS_MAX or (wanted <= 0 and offset > first):
                     return delays, offset
                 if (due_ms := _due_ms(body, span)) != 0:
-                    too_late = 0 <= retention_ms < due_ms - _timestamp(header, span, now_ms) and due_ms > 0
+                    too_late = due_ms > 0 and _is_too_late(header, span, due_ms, now_ms, retention_ms)
                     delays.append((offset, due_ms, too_late))
                 wanted -= 0 <= due_ms <= now_ms
     return delays, None
@@ -73,9 +73,8 @@ def _due_ms(body: bytes, span: RecordSpan) -> int:
     return -1 if due_ms is None else due_ms
 
 
-def _timestamp(header: BatchHeader, span: RecordSpan, now_ms: int) -> int:
-    """The time from which the record's retention counts. A timestamp in the future does not prolong the
-    retention.
-    """
+def _is_too_late(header: BatchHeader, span: RecordSpan, due_ms: int, now_ms: int, retention_ms: int) -> bool:
+    """Judges by the record's timestamp, as retention does, even if its sender's clock is ahead."""
     stated = header.max_timestamp if header.log_append_time else header.base_timestamp + span.timestamp_delta
-    return stated if 0 <= stated < now_ms else now_ms
+    allowed_ms = allowance_ms(retention_ms, log_append_time=header.log_append_time)
+    return outlasts_retention(due_ms - allowed_ms, stated if stated >= 0 else now_ms, retention_ms)

@@ -427,7 +427,9 @@ class RemoteLog(HeadWriter):
         async def expired(piece: Piece) -> bool:
             if config.retention_bytes >= 0 and excess >= piece.size:
                 return True
-            return config.retention_ms >= 0 and await self._piece_timestamp(piece) < before_ms
+            if config.retention_ms < 0:
+                return False
+            return await self._piece_timestamp(piece) < before_ms - log.hold_ms(piece.end_offset)
 
         if self._oldest is None or self._oldest[0].pages[:1] != head.pages[:1] or not head.pages:
             self._oldest = head, await self.piece_at(0)  # Cached, so that idle checks read no page.

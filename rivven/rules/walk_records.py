@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING, Final
 from rivven.records.compression import INFLATE_BYTES_MAX
 from rivven.records.dead_letter_signature import SEAL_HEADER, sign_headers
 from rivven.records.decode_errors import InflateLimitExceeded, RecordsUnreadable
-from rivven.records.job_delays import NOT_BEFORE_HEADER, not_before_ms
+from rivven.records.job_delays import not_before_ms
 from rivven.records.limits import RECORD_ERRORS_MAX
 from rivven.records.sealed_values import KEY_HEADER, SealedValue, find_sealed
 from rivven.rules.key_headers import unusual_field_names
@@ -26,6 +26,7 @@ from rivven.rules.rule import DataRule, DetectPii, MaskField, RulePlan
 from rivven.rules.schema_catalog import SchemaCatalog, id_size
 from rivven.rules.walk_json import TEXT_LEVELS_MAX, unescaped
 from rivven.rules.walker import LOOSE_PARTS, NotUnderstood, display_name, join_fragments
+from rivven_shared.job_delays import NOT_BEFORE_HEADER
 
 if TYPE_CHECKING:
     from mypy_extensions import i64

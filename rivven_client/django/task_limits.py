@@ -8,7 +8,8 @@ from collections.abc import Mapping
 from dataclasses import dataclass
 
 from rivven_client.django.options import BackendOptions
-from rivven_client.jobs.delays import KNOWN_S, retention_ms_of
+from rivven_client.jobs.delays import KNOWN_S
+from rivven_shared.job_delays import outlasts_retention, retention_ms_of, word_refusal
 
 FRAMING_BYTES = 1024
 """Room for what is stored around a task: its batch, its headers, its encryption or its result's fields."""
@@ -19,10 +20,10 @@ CACHE_ENTRY_BYTES = 1024 * 1024
 
 @dataclass(frozen=True)
 class TaskLimits:
-    """The largest task and the longest delay that a queue takes. A limit that is not known is infinite."""
+    """The largest task and the longest delay that a queue takes. An unknown limit refuses nothing."""
 
     task_bytes: float
-    retention_ms: float
+    retention_ms: int
     known_at: float
 
     @classmethod
@@ -44,6 +45,6 @@ class TaskLimits:
         """Returns why a task of `size` bytes would be refused, or None."""
         if size > self.task_bytes:
             return f"the task is too large: it has {size} bytes, and at most {self.task_bytes:.0f} fit"
-        if delay_s is not None and 1000 * delay_s > self.retention_ms:
-            return f"retention.ms={self.retention_ms} would remove the job before its delay ends"
+        if delay_s is not None and outlasts_retention(1000 * delay_s, 0, self.retention_ms):
+            return word_refusal(self.retention_ms)
         return None

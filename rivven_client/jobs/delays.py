@@ -5,7 +5,6 @@ from __future__ import annotations
 
 import math
 import time
-from collections.abc import Mapping
 from concurrent.futures import Future
 from datetime import timedelta
 from functools import partial
@@ -15,23 +14,26 @@ from typing import Any, NamedTuple
 from rivven_client.client_thread import in_thread
 from rivven_client.connection import Connection
 from rivven_client.failures import ClientFailed, FailureKind, Refused, WrongArgument
+from rivven_client.jobs.retries import is_retriable, retry_for
 from rivven_client.profile import Profile
-
-NOT_BEFORE_HEADER = "rivven-not-before-ms"
+from rivven_shared.job_delays import NOT_BEFORE_HEADER, outlasts_retention, retention_ms_of, word_refusal
 
 ASK_S = 5.0
 """The timeout for looking up a topic's retention, and the greatest age of a cached retention by which a
 delayed job may be refused.
 """
 KNOWN_S = 60.0
+"""The greatest age of a cached retention by which a delayed job is accepted."""
 TOPICS_MAX = 1_000
 
 
 class Delayed(dict[str, Any]):
     """The produce options of a record that is a delayed job, including the header with its due time."""
 
-    age_ms: float
-    """How old the record is when its job is due."""
+    due_ms: int
+    sent_ms: int
+    timestamp_ms: int
+    """The record's timestamp, but at most `sent_ms`: a broker of 0.7.0 counts a later one as the present."""
 
 
 def with_delay_header(options: dict[str, Any], delay: float | timedelta) -> dict[str, Any]:
@@ -42,41 +44,46 @@ def with_delay_header(options: dict[str, Any], delay: float | timedelta) -> dict
     seconds: object = delay.total_seconds() if isinstance(delay, timedelta) else delay
     if isinstance(seconds, bool) or not isinstance(seconds, Real) or math.isnan(seconds):
         raise WrongArgument("delay must be a number of seconds, or a timedelta")
-    now_ms = 1000 * time.time()
-    if (due_ms := now_ms + 1000 * float(seconds)) <= now_ms:
+    if float(seconds) <= 0:
         return options
-    if not 10**12 <= due_ms < 10**13 - 1:
+    # Both are rounded up, so the job is never early, and its age is the same in every millisecond.
+    sent_ms = math.ceil(1000 * time.time())
+    delay_ms = round(1000 * float(seconds), 3)  # Without the error of a decimal fraction.
+    if not 10**12 <= sent_ms + delay_ms < 10**13 - 1:
         raise WrongArgument("delay must end between the years 2001 and 2286, by this machine's clock")
-    header = NOT_BEFORE_HEADER, b"%d" % math.ceil(due_ms)
+    due_ms = sent_ms + math.ceil(delay_ms)
+    header = NOT_BEFORE_HEADER, b"%d" % due_ms
     found = Delayed(options, headers=[*options.get("headers", ()), header])
-    stated = options.get("timestamp")
-    found.age_ms = due_ms - (stated if isinstance(stated, int) and 0 < stated < now_ms else now_ms)
+    # The broker must judge the same numbers. librdkafka takes 0 for its own clock.
+    if found.get("timestamp", 0) == 0:
+        found["timestamp"] = sent_ms
+    stated = found["timestamp"]
+    found.due_ms = due_ms
+    found.sent_ms = sent_ms
+    found.timestamp_ms = stated if isinstance(stated, int) and 0 < stated < sent_ms else sent_ms
     return found
 
 
-def retention_ms(connection: Connection, topic: str) -> float:
-    """Returns the age at which a topic deletes records (`retention.ms`).
-
-    It is infinite if the caller cannot read that setting.
-    """
+def retention_ms(connection: Connection, topic: str) -> int:
+    """Returns the age at which a topic deletes records, or -1 if the caller cannot read that setting."""
     from rivven_client.admin.own_rights import visible_settings
 
     try:
-        found = visible_settings(connection, topic)
+        return retention_ms_of(visible_settings(connection, topic))
     except ClientFailed:
-        return math.inf
-    return retention_ms_of(found)
+        return -1
 
 
-def retention_ms_of(settings: Mapping[str, str]) -> float:
-    """Returns the age at which a topic with these settings deletes records."""
-    age_ms = int(settings.get("retention.ms", -1))
-    return age_ms if age_ms >= 0 and "delete" in settings.get("cleanup.policy", "") else math.inf
+class Retention(NamedTuple):
+    """What a sender has read of a topic's settings, and when."""
 
-
-class _Retention(NamedTuple):
-    age_ms: float
+    retention_ms: int
+    log_append_time: bool
     known_at: float
+
+    def fits(self, job: Delayed) -> bool:
+        timestamp_ms = job.sent_ms if self.log_append_time else job.timestamp_ms
+        return not outlasts_retention(job.due_ms, timestamp_ms, self.retention_ms)
 
 
 class Retentions:
@@ -87,8 +94,8 @@ class Retentions:
 
     def __init__(self, profile: Profile) -> None:
         self._profile = profile
-        self._known: dict[str, _Retention] = {}
-        self._asking: dict[str, Future[_Retention]] = {}
+        self._known: dict[str, Retention] = {}
+        self._asking: dict[str, Future[Retention | None]] = {}
 
     def admit(self, topic: str, options: Delayed) -> bool:
         """Returns whether a delayed job may be sent now, or False while its topic's retention is being looked
@@ -96,26 +103,45 @@ class Retentions:
 
         Raises Refused if retention would delete the job before its delay ends. Never blocks.
         """
+        known = self._last_answer(topic)
+        if known is None:
+            self._ask(topic)
+            return False
+        age_s = time.monotonic() - known.known_at
+        if known.fits(options):
+            if age_s > KNOWN_S / 2:  # Early, so that a steady sender never waits.
+                self._ask(topic)
+            return age_s <= KNOWN_S
+        if age_s <= ASK_S:
+            raise Refused(f"{topic}: not sent: {word_refusal(known.retention_ms)}", FailureKind.INVALID)
+        self._ask(topic)  # The retention may have been raised.
+        return False
+
+    def _last_answer(self, topic: str) -> Retention | None:
         if topic in self._asking and self._asking[topic].done():
             if len(self._known) >= TOPICS_MAX:
                 self._known.clear()
-            self._known[topic] = self._asking.pop(topic).result()
-        age_ms, known_at = self._known.get(topic, (-math.inf, -math.inf))
-        fits = options.age_ms <= age_ms
-        if time.monotonic() - known_at > (KNOWN_S if fits else ASK_S):
-            if topic not in self._asking:
-                self._asking[topic] = in_thread(partial(_fetch_retention, self._profile, topic))
-        elif not fits:
-            raise Refused(
-                f"{topic}: not sent: retention.ms={age_ms} would remove the job before its delay ends",
-                FailureKind.INVALID,
-            )
-        return fits
+            if (answer := self._asking.pop(topic).result()) is not None:
+                self._known[topic] = answer
+        return self._known.get(topic)
+
+    def _ask(self, topic: str) -> None:
+        if topic not in self._asking:
+            self._asking[topic] = in_thread(partial(_fetch_retention, self._profile, topic))
 
 
-def _fetch_retention(profile: Profile, topic: str) -> _Retention:
+def _fetch_retention(profile: Profile, topic: str) -> Retention | None:
+    """Returns None if the brokers do not answer, because an outage must not let every delay pass."""
+    from rivven_client.admin.own_rights import visible_settings
+
     connection = Connection(profile, ASK_S, program="rivven-client")
     try:
-        return _Retention(retention_ms(connection, topic), time.monotonic())
+        settings = retry_for(ASK_S, partial(visible_settings, connection, topic))
+    except ClientFailed as failure:
+        if is_retriable(failure):
+            return None
+        settings = {}  # The send itself reports a missing topic or a refused login.
     finally:
         connection.close()
+    log_append_time = settings.get("message.timestamp.type") == "LogAppendTime"
+    return Retention(retention_ms_of(settings), log_append_time, time.monotonic())

@@ -17,6 +17,7 @@ from rivven_client.connection import Connection
 from rivven_client.failures import ClientFailed, FailureKind, NotAllowed, Refused
 from rivven_client.jobs.delays import retention_ms
 from rivven_client.types import PartitionByName
+from rivven_shared import job_delays
 
 if TYPE_CHECKING:
     from confluent_kafka import Message
@@ -44,7 +45,7 @@ class GroupTerms(NamedTuple):
     deliveries_max: float = math.inf
     committed_only: bool = False
     renews_locks: bool = False
-    retentions_ms: Mapping[str, float] = {}
+    retentions_ms: Mapping[str, int] = {}
     """Each topic's retention time. It is known only for a group with share.jobs.enable."""
 
 
@@ -53,8 +54,15 @@ def outlasts_retention(terms: GroupTerms, message: Message, pause_s: float) -> b
 
     The job's dead letter would then have no copy of the record.
     """
-    age_ms = 1000 * (time.time() + pause_s) - message.timestamp()[1]
-    return message.timestamp()[1] >= 0 and age_ms > terms.retentions_ms.get(message.topic() or "", math.inf)
+    timestamp_ms = message.timestamp()[1]
+    kept_ms = terms.retentions_ms.get(message.topic() or "", -1)
+    due_ms = 1000 * (time.time() + pause_s)
+    if timestamp_ms < 0 or not job_delays.outlasts_retention(due_ms, timestamp_ms, kept_ms):
+        return False
+    if job_delays.NOT_BEFORE_HEADER not in dict(message.headers() or ()):
+        return True
+    # Its delay may have used up the whole retention.
+    return job_delays.outlasts_retention(due_ms - job_delays.retry_room_ms(kept_ms), timestamp_ms, kept_ms)
 
 
 def prepare_group(connection: Connection, group: str, topics: Sequence[str]) -> GroupTerms:

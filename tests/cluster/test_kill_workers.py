@@ -9,9 +9,9 @@ from contextlib import ExitStack
 
 import pytest
 
-from rivven.records.job_delays import NOT_BEFORE_HEADER
 from rivven_client import TLS, sync
 from rivven_client.jobs.queues import create_queue
+from rivven_shared.job_delays import NOT_BEFORE_HEADER
 from tests.cluster.served import coordinator
 from tests.conformance.client import now_ms
 from tests.interop.reference import Reference

@@ -5,10 +5,10 @@ from collections import Counter
 
 import pytest
 
-from rivven.records.job_delays import NOT_BEFORE_HEADER
 from rivven_client import Reject, sync
 from rivven_client.admin.http import path
 from rivven_client.jobs.queues import create_queue
+from rivven_shared.job_delays import NOT_BEFORE_HEADER
 from tests.conformance.client import now_ms
 from tests.features.bridges.sites import Site
 from tests.interop.reference import Reference

@@ -7,8 +7,8 @@ import pytest
 
 from rivven.errors import ErrorCode
 from rivven.records.batch import Record, build_batch
-from rivven.records.job_delays import NOT_BEFORE_HEADER
 from rivven.types import Operation, Permission, ResourceType
+from rivven_shared.job_delays import NOT_BEFORE_HEADER
 from tests.conformance.client import Client, fresh, now_ms
 from tests.conformance.sharing import ACCEPT, TAKES_LETTERS, Sharer, configure, send_dead_letters
 from tests.features.dead_letters.queues import letters

@@ -4,9 +4,9 @@ from contextlib import contextmanager
 
 from rivven.background.queue_health_checks import BACKLOG_JOBS
 from rivven.records.batch import build_batch
-from rivven.records.job_delays import NOT_BEFORE_HEADER
 from rivven.records.record import Record
 from rivven.types import Operation, ResourceType
+from rivven_shared.job_delays import NOT_BEFORE_HEADER
 from tests.cli.in_process import Terminal
 from tests.conformance.client import Client, now_ms
 from tests.conformance.sharing import ACCEPT, REJECT, Sharer, configure

@@ -95,6 +95,13 @@ class ShareGroup(Struct):
                 partitions.update((topic_id, index) for index in range(known, topic.partitions))
         return partitions
 
+    def first_unfinished(self, image: MetadataImage) -> list[tuple[UUID, int, int]]:
+        """Returns each partition with the offset below which the group has finished all records."""
+        return [
+            (*at, OpenRecords(self.windows.get(at, Window(0)), self.waiting.get(at)).start)
+            for at in self.partitions(image)
+        ]
+
     def put_page(self, key: PageKey, page: bytes | None) -> None:
         topic_id, index, number = key
         partition = topic_id, index

@@ -22,6 +22,17 @@ class CountJobs(Question[list[tuple[object, ...] | None]], tag="jobs"):
     """
 
 
+class FindUnfinishedJobs(Question[dict[str, list[tuple[UUID, int, int]]]], tag="unfinished-jobs"):
+    """Asks a coordinator for the topic id, the partition and the offset at which each group's unfinished jobs
+    begin. The answer lacks the groups that the node does not serve now.
+    """
+
+    known_from = "0.8.0"
+    seconds = 2.0
+
+    group_ids: list[str]
+
+
 class ListHeldLetters(Question[list[tuple[int, int, list[int]]]], tag="held-letters"):
     """Asks the coordinator of a redrive's position for its held letters. Needs cluster level 10."""
 

@@ -16,7 +16,6 @@ from confluent_kafka import KafkaException, Producer, ShareConsumer
 
 from rivven.errors import ErrorCode
 from rivven.records.batch import Record, build_batch
-from rivven.records.job_delays import NOT_BEFORE_HEADER
 from rivven.types import Operation, Permission, ResourceType
 from rivven_client import sync
 from rivven_client.client_thread import in_thread
@@ -26,6 +25,7 @@ from rivven_client.jobs.redrive import Redrive, Stuck
 from rivven_client.profile import Profile
 from rivven_connect.config import SourceEntry, section
 from rivven_connect.postgres import source as postgres_source
+from rivven_shared.job_delays import NOT_BEFORE_HEADER
 from tests.conformance import sharing
 from tests.conformance.client import Client, now_ms
 from tests.conformance.web import web_of

@@ -10,10 +10,10 @@ import pytest
 from rivven.protocol import messages as m
 from rivven.records.batch import build_batch
 from rivven.records.compression import ZSTD
-from rivven.records.job_delays import NOT_BEFORE_HEADER
 from rivven.records.record import Record
 from rivven_client import Producer, Refused, sync
 from rivven_client.failures import WrongArgument
+from rivven_shared.job_delays import NOT_BEFORE_HEADER
 from tests.cli.in_process import Terminal
 from tests.conformance.client import Client
 from tests.conformance.sharing import ACCEPT, REJECT, Sharer, ask, configure, reset

@@ -7,12 +7,12 @@ import pytest
 
 from rivven.log.partition_notes import NOTES_NAME
 from rivven.records.batch import Record, build_batch
-from rivven.records.job_delays import NOT_BEFORE_HEADER
 from rivven.records.missing_offsets import RANGES_AT_ONCE
 from rivven_client import sync
 from rivven_client.admin.http import path
 from rivven_client.client_thread import in_thread
 from rivven_client.failures import ClientFailed, NotAllowed
+from rivven_shared.job_delays import NOT_BEFORE_HEADER
 from tests.conformance.client import Client, batch, fresh, now_ms, read_all
 from tests.conformance.sharing import ACCEPT, RELEASE, Sharer, configure
 from tests.conformance.transactional import Transactional

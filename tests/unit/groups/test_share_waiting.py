@@ -100,9 +100,9 @@ def batch_of(*values, timestamp=TODAY_MS):
 
 
 def test_job_delay_uses_the_last_not_before_header_and_retention_counts_from_the_timestamp():
-    soon, late = b"%d" % (TODAY_MS + 10), b"%d" % (TODAY_MS + 11)
+    soon, late = b"%d" % (TODAY_MS + 11), b"%d" % (TODAY_MS + 12)  # A millisecond is left for rounding.
     data = batch_of([late, soon], [], [b"0"], [late], [None], [b""], [b"-1"], [soon + b"000"])
-    found = [(0, TODAY_MS + 10, False), (3, TODAY_MS + 11, True), *((at, -1, False) for at in range(4, 8))]
+    found = [(0, TODAY_MS + 11, False), (3, TODAY_MS + 12, True), *((at, -1, False) for at in range(4, 8))]
     assert delays_in(data, 0, 10, TODAY_MS, 10) == (found, None)
     assert delays_in(batch_of([soon], timestamp=TODAY_MS - 1), 0, 1, TODAY_MS, 10)[0][0][2]
     assert not delays_in(batch_of([late]), 0, 1, TODAY_MS, -1)[0][0][2]

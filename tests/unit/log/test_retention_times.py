@@ -85,6 +85,33 @@ def test_retention_keeps_an_untiered_segment_with_a_future_timestamp():
         assert start_at(b, NOW + 5000) == 0
 
 
+def test_retention_by_age_waits_for_unfinished_jobs_as_long_again():
+    with broker(config=TopicConfig(retention_ms=1000)) as b:
+        write(b, NOW, NOW, NOW)
+        b.log.first_unfinished_job = 1
+        assert [start_at(b, NOW + age_ms) for age_ms in (1000, 1001, 2000, 2001)] == [0, 1, 1, 3]
+
+
+def test_retention_by_size_does_not_wait_for_jobs():
+    with broker(config=TopicConfig(retention_bytes=1)) as b:
+        write(b, NOW, NOW, NOW)
+        b.log.first_unfinished_job = 0
+        assert start_at(b, NOW) == 2
+
+
+def test_remote_retention_waits_for_unfinished_jobs_as_long_again():
+    with tiers(retention_ms=1000) as t:
+        write(t.broker, NOW, NOW, NOW)
+        t.upload()
+        t.broker.log.first_unfinished_job = 1
+        starts = []
+        for step_ms in 1001, 999, 1:
+            t.clock.ms += step_ms
+            t.run(t.remote.expire())
+            starts.append(t.remote.start)
+        assert starts == [1, 1, 3]
+
+
 def test_remote_retention_ages_objects_without_timestamps_by_upload_time_and_keeps_future_ones():
     with tiers(retention_ms=1000) as t:
         write(t.broker, -1, NOW, FUTURE)

@@ -11,12 +11,12 @@ from rivven.records.batch import (
     parse_header,
 )
 from rivven.records.compression import GZIP, compress
-from rivven.records.job_delays import NOT_BEFORE_HEADER
 from rivven.records.limits import RECORD_ERRORS_MAX
 from rivven.rules.outcomes import Finding, NeedsWorker
 from rivven.rules.rule import DetectPii, MaskField, SeverityAction, TextPattern, Validate
 from rivven.rules.schema_catalog import STRANGE_IDS_MAX
 from rivven.schemas.shape import Shape
+from rivven_shared.job_delays import NOT_BEFORE_HEADER
 from tests.unit.rules.harness import Rules, batch_of, guid_of, prefixed, records_of, shape, token
 
 CARD = b"4111111111111111"
