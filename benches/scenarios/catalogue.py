@@ -112,8 +112,8 @@ class Scenarios:
         loop_turns.measure(self._report, self._directory, self._candidates)
 
     def clients(self) -> None:
-        """Python programs on `rivven_client`, confluent-kafka and aiokafka."""
-        clients.run(self._report)
+        """Python programs on `rivven_client`, its earlier releases, confluent-kafka and aiokafka."""
+        clients.run(self._report, self._directory, 40 * self._seconds)
 
     def work_queue(self) -> None:
         """The SDK's workers, beside a bare loop on their library."""

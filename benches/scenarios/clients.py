@@ -1,244 +1,175 @@
-"""How fast Python programs produce and consume through `rivven_client`, beside confluent-kafka and aiokafka.
+"""How fast Python programs produce and consume through `rivven_client`, beside an earlier release of it, bare
+confluent-kafka and aiokafka.
 
-All three have the same settings and one answer for each record; they take turns within one run. Consuming
-record by record is compared with confluent-kafka's `poll`, and consuming batches with its `consume`.
+All have the same settings and one answer for each record. They take turns on one broker, and a ratio is
+taken between the turns of one round. Each version of the client runs in a process of its own.
 """
 
 from __future__ import annotations
 
-import asyncio
-import gc
+import json
+import os
+import subprocess
+import sys
 import time
-from collections.abc import Awaitable, Callable
-from functools import partial
+from collections import defaultdict
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from contextlib import ExitStack, contextmanager
+from dataclasses import dataclass, field
+from pathlib import Path
 from statistics import median
-from typing import Any
+from typing import NamedTuple
 
-from benches.harness.report import Report
+from benches.harness import client_turns as turns
+from benches.harness.checkouts import ROOT
+from benches.harness.report import Report, number, table
 from rivven.testing import Broker
-from rivven_client import Consumer, PipelinedClient, Producer
+from tests.shipped.earlier import SIXTH_RELEASE, export
 
-RECORDS, ROUNDS = 100_000, 5
+OURS, FOR_PRODUCERS, FOR_CONSUMERS = "this checkout", "0.6.0", "0.7.0"
+RELEASES = {FOR_PRODUCERS: SIXTH_RELEASE, FOR_CONSUMERS: "409de0c4"}
+"""The releases whose rates the producers and the consumers must keep, with their commits."""
 
-WINDOW = 10_000
-"""Records without an answer, for all of them."""
+SENT, CONFIRMED, READ = 50_000, 500, 150_000
+"""The records of one turn. Many short turns see more of the machine's moods than a few long ones."""
 
 NOT_DURABLE = {"log.flush.interval.messages": 1_000_000}
 """The clients are compared, not the disk."""
 
-Measured = tuple[float, float]
-"""Records a second, and processor time of the program for each in µs."""
+
+@dataclass(frozen=True, eq=False)
+class Side:
+    """A function of `client_turns`, and the version of `rivven_client` that it runs with."""
+
+    function: Callable[..., object]
+    count: int
+    version: str = OURS
+    options: Mapping[str, object] = field(default_factory=dict)
 
 
-class Clock:
-    """Runs from the first answer to the last, without what connecting and closing take."""
+class Row(NamedTuple):
+    """A side, and those to which it is compared."""
 
-    def __init__(self, count: int) -> None:
-        self._count = count
-        self.measured: Measured = 0.0, 0.0
-
-    def __enter__(self) -> None:
-        gc.collect()
-        self._began = time.perf_counter(), time.process_time()
-
-    def __exit__(self, *_: object) -> None:
-        wall, processor = time.perf_counter() - self._began[0], time.process_time() - self._began[1]
-        self.measured = self._count / wall, processor / self._count * 1e6
+    title: str
+    side: Side
+    bare: Side
+    released: Side | None = None
 
 
-def confluent_produces(broker: Broker, topic: str, value: bytes, count: int) -> Measured:
-    from confluent_kafka import Producer as Raw
+class Turn(NamedTuple):
+    """Records a second, and the program's processor time for each in µs."""
 
-    answered = 0
-
-    def answer(error: Any, _: Any) -> None:
-        nonlocal answered
-        assert error is None
-        answered += 1
-
-    producer = Raw(broker.settings_for("confluent") | {"linger.ms": 5, "enable.idempotence": True})
-    producer.produce(topic, value)
-    producer.flush()
-    clock = Clock(count)
-    with clock:
-        for number in range(count):
-            producer.produce(topic, value, on_delivery=answer)
-            producer.poll(0)
-            while number - answered > WINDOW:
-                producer.poll(0.01)
-        producer.flush()
-    assert answered == count
-    return clock.measured
+    rate: float
+    cost: float
 
 
-def login(broker: Broker) -> dict[str, Any]:
-    return {"servers": broker.bootstrap_servers, "tls": False}
+def _producing(title: str, function: Callable[..., object], bare: Side) -> Row:
+    return Row(title, Side(function, bare.count), bare, Side(function, bare.count, FOR_PRODUCERS))
 
 
-async def sends(broker: Broker, topic: str, value: bytes, count: int) -> Measured:
-    async with Producer(linger_ms=5, **login(broker)) as producer:
-        await producer.send(topic, value)
-        clock = Clock(count)
-        waiting: list[Awaitable[Any]] = []
-        with clock:
-            for _ in range(count):
-                waiting.append(producer.send(topic, value))
-                if len(waiting) == WINDOW:
-                    for future in waiting[: WINDOW // 2]:
-                        await future
-                    del waiting[: WINDOW // 2]
-            for future in waiting:
-                await future
-        return clock.measured
+def _consuming(title: str, function: Callable[..., object], bare: Side) -> list[Row]:
+    """The release has no `on_next`, so both modes are compared with its default."""
+    released = Side(function, READ, FOR_CONSUMERS)
+    on_next = Side(function, READ, options={"commit": "on_next"})
+    return [
+        Row(title, Side(function, READ), bare, released),
+        Row(f'{title}, `commit="on_next"`', on_next, bare, released),
+    ]
 
 
-async def submits(broker: Broker, topic: str, value: bytes, count: int) -> Measured:
-    async with PipelinedClient(linger_ms=5, in_flight=WINDOW, **login(broker)) as client:
-        await client.submit(topic, value)
-        await client.drain()
-        clock = Clock(count)
-        with clock:
-            for _ in range(count):
-                await client.submit(topic, value)
-            await client.drain()
-        return clock.measured
+def _rows() -> list[Row]:
+    produce, poll = Side(turns.bare_sends, SENT), Side(turns.bare_consumes, READ)
+    consume = Side(turns.bare_consumes, READ, options={"batches": True})
+    return [
+        _producing("`Producer.send`", turns.sends, produce),
+        _producing("`PipelinedClient.submit`", turns.submits, produce),
+        Row("aiokafka's `send`", Side(turns.aiokafka_sends, SENT), produce),
+        _producing(
+            "`sync.Producer.send`", turns.sends_and_waits, Side(turns.bare_sends_and_waits, CONFIRMED)
+        ),
+        *_consuming("`Consumer`", turns.consumes, poll),
+        *_consuming("`sync.Consumer`", turns.consumes_blocking, poll),
+        Row("aiokafka's consumer", Side(turns.aiokafka_consumes, READ), poll),
+        *_consuming("`Consumer.batches`", turns.consumes_batches, consume),
+    ]
 
 
-async def aiokafka_sends(broker: Broker, topic: str, value: bytes, count: int) -> Measured:
-    from aiokafka import AIOKafkaProducer
-
-    settings = broker.settings_for("aiokafka") | {"linger_ms": 5, "enable_idempotence": True}
-    async with AIOKafkaProducer(max_batch_size=1_000_000, **settings) as producer:
-        await producer.send_and_wait(topic, value)
-        clock = Clock(count)
-        waiting: list[Awaitable[Any]] = []
-        with clock:
-            for _ in range(count):
-                waiting.append(await producer.send(topic, value))
-                if len(waiting) == WINDOW:
-                    for future in waiting[: WINDOW // 2]:
-                        await future
-                    del waiting[: WINDOW // 2]
-            for future in waiting:
-                await future
-        return clock.measured
+def run(report: Report, directory: Path, seconds: float) -> None:
+    """Begins further rounds for `seconds`. Raises ValueError if the history lacks a release."""
+    rows = _rows()
+    sides = list(dict.fromkeys(side for row in rows for side in (row.bare, row.side, row.released) if side))
+    found: dict[Side, list[Turn]] = defaultdict(list)
+    with ExitStack() as stack:
+        programs = {name: stack.enter_context(_program(path)) for name, path in _checkouts(directory).items()}
+        broker = stack.enter_context(Broker(topics=[turns.WRITTEN, turns.READ], settings=NOT_DURABLE))
+        # One batch more, so that no consumer waits at the topic's end for its last one to fill.
+        turns.bare_sends(turns.Clock(), broker.bootstrap_servers, READ + turns.BATCH, turns.READ)
+        end = time.monotonic() + seconds
+        while not found or time.monotonic() < end:
+            for side in sides:
+                found[side].append(_take_turn(programs[side.version], side, broker.bootstrap_servers))
+            sides.reverse()  # What one turn leaves behind burdens the next.
+    report.section("python clients", _table(rows, found))
 
 
-def confluent_consumes(broker: Broker, topic: str, count: int, batches: bool) -> Measured:
-    from confluent_kafka import Consumer as Raw
-
-    consumer = Raw(
-        broker.settings_for("confluent")
-        | {"group.id": f"confluent-{batches}", "auto.offset.reset": "earliest", "enable.auto.commit": False}
-        | {"fetch.queue.backoff.ms": 10}  # as our consumer sets it
-    )
-    consumer.subscribe([topic])
-    assert consumer.poll(30) is not None
-    clock = Clock(count)
-    size = 0
-    with clock:
-        while count > 0 and not batches:
-            size += len(consumer.poll(30).value())
-            count -= 1
-        while count > 0:
-            for message in consumer.consume(1000, 0.05):
-                size += len(message.value())
-                count -= 1
-    consumer.close()
-    return clock.measured
+def _checkouts(directory: Path) -> dict[str, Path]:
+    for release, commit in RELEASES.items():
+        if not export(commit, directory / release):
+            raise ValueError(f"the history lacks {commit}, the commit of {release}")
+    return {OURS: ROOT} | {release: directory / release for release in RELEASES}
 
 
-async def consumes(broker: Broker, topic: str, count: int) -> Measured:
-    size = 0
-    async with Consumer(topic, group="ours", commit="manual", **login(broker)) as consumer:
-        await anext(consumer)
-        clock = Clock(count)
-        with clock:
-            async for record in consumer:
-                size += len(record.value or b"")
-                count -= 1
-                if not count:
-                    break
-        return clock.measured
+@contextmanager
+def _program(checkout: Path) -> Iterator[subprocess.Popen[str]]:
+    """Runs `client_turns` with the client of that checkout. It ends with its input."""
+    command = [sys.executable, "-P", turns.__file__]
+    variables = os.environ | {"PYTHONPATH": str(checkout)}
+    pipe = subprocess.PIPE
+    with subprocess.Popen(command, env=variables, stdin=pipe, stdout=pipe, text=True) as program:
+        if not Path(imported := _answer(program)).is_relative_to(checkout):
+            raise RuntimeError(f"{imported} is not the client of {checkout}")
+        yield program
 
 
-async def consumes_batches(broker: Broker, topic: str, count: int) -> Measured:
-    size = 0
-    async with Consumer(topic, group="batches", commit="manual", **login(broker)) as consumer:
-        await anext(consumer)
-        clock = Clock(count)
-        with clock:
-            async for batch in consumer.batches(1000):
-                for record in batch:
-                    size += len(record.value or b"")
-                    count -= 1
-                if count <= 0:
-                    break
-        return clock.measured
+def _take_turn(program: subprocess.Popen[str], side: Side, servers: str) -> Turn:
+    arguments = {"servers": servers, "count": side.count, **side.options}
+    print(json.dumps([side.function.__name__, arguments]), file=program.stdin, flush=True)
+    wall_s, processor_s = json.loads(_answer(program))
+    return Turn(side.count / wall_s, 1e6 * processor_s / side.count)
 
 
-async def aiokafka_consumes(broker: Broker, topic: str, count: int) -> Measured:
-    from aiokafka import AIOKafkaConsumer
-
-    settings = broker.settings_for("aiokafka") | {"auto_offset_reset": "earliest"}
-    size = 0
-    async with AIOKafkaConsumer(topic, group_id="aiokafka", enable_auto_commit=False, **settings) as consumer:
-        await anext(consumer)
-        clock = Clock(count)
-        with clock:
-            async for record in consumer:
-                size += len(record.value)
-                count -= 1
-                if not count:
-                    break
-        return clock.measured
+def _answer(program: subprocess.Popen[str]) -> str:
+    assert program.stdout is not None
+    if not (line := program.stdout.readline()):
+        raise RuntimeError("a client's program has failed")
+    return line.strip()
 
 
-def compare(size: int, count: int, rounds: int) -> dict[str, list[Measured]]:
-    """Each client `rounds` times, in turns; producers first, since nobody reads what is not there."""
-    value = bytes(size)
-    found: dict[str, list[Measured]] = {}
-    for number in range(rounds):
-        with Broker(topics=["t"], settings=NOT_DURABLE) as broker:
-            writing: dict[str, Callable[[], Measured]] = {
-                "confluent-kafka produces": partial(confluent_produces, broker, "t", value, count),
-                "Producer.send": lambda: asyncio.run(sends(broker, "t", value, count)),
-                "PipelinedClient.submit": lambda: asyncio.run(submits(broker, "t", value, count)),
-                "aiokafka sends": lambda: asyncio.run(aiokafka_sends(broker, "t", value, count)),
-            }
-            reading: dict[str, Callable[[], Measured]] = {
-                "confluent-kafka polls": partial(confluent_consumes, broker, "t", 4 * count, False),
-                "confluent-kafka consumes batches": partial(confluent_consumes, broker, "t", 4 * count, True),
-                "Consumer.batches": lambda: asyncio.run(consumes_batches(broker, "t", 4 * count)),
-                "Consumer": lambda: asyncio.run(consumes(broker, "t", 4 * count)),
-                "aiokafka consumes": lambda: asyncio.run(aiokafka_consumes(broker, "t", 4 * count)),
-            }
-            for runs in (writing, reading):
-                for name in sorted(runs, reverse=number % 2 == 1):
-                    found.setdefault(name, []).append(runs[name]())
-    return found
+def _table(rows: Sequence[Row], found: Mapping[Side, list[Turn]]) -> str:
+    def ratios(side: Side, peer: Side, figure: str) -> list[float]:
+        pairs = zip(found[side], found[peer], strict=True)
+        return [getattr(ours, figure) / getattr(theirs, figure) for ours, theirs in pairs]
 
+    def beside_release(row: Row) -> list[str]:
+        if row.released is None:
+            return ["", "", "", ""]
+        rates = ratios(row.side, row.released, "rate")
+        return [
+            row.released.version,
+            number(median(ratios(row.released, row.bare, "rate"))),
+            f"{median(rates):.2f} ({min(rates):.2f} to {max(rates):.2f})",
+            number(median(ratios(row.side, row.released, "cost"))),
+        ]
 
-def run(report: Report) -> None:
-    """Medians of rounds, and what each client reaches of confluent-kafka's rate."""
-    for size in (100, 1024):
-        found = compare(size, RECORDS, ROUNDS)
-        for name, measured in found.items():
-            rate = median(rate for rate, _ in measured)
-            report.add("python clients", name, f"{size} B", rate, "records/s")
-            report.add("python clients", name, f"{size} B", median(cost for _, cost in measured), "us/record")
-        for peer, ours in (
-            ("confluent-kafka produces", "Producer.send"),
-            ("confluent-kafka produces", "PipelinedClient.submit"),
-            ("confluent-kafka polls", "Consumer"),
-            ("confluent-kafka consumes batches", "Consumer.batches"),
-        ):
-            ratio = median(mine[0] / its[0] for its, mine in zip(found[peer], found[ours], strict=True))
-            report.add("python clients", ours, f"{size} B, of confluent-kafka", 100 * ratio, "%")
-        for peer, ours in (
-            ("aiokafka sends", "Producer.send"),
-            ("aiokafka sends", "confluent-kafka produces"),  # `send` adds its work to this call.
-            ("aiokafka consumes", "Consumer"),
-        ):
-            ratio = median(mine[0] / its[0] for its, mine in zip(found[peer], found[ours], strict=True))
-            report.add("python clients", ours, f"{size} B, of aiokafka", ratio, "times")
+    head = ["client", "records/s", "rate to bare", "release", "its rate to bare"]
+    head += ["rate to the release (single rounds)", "processor time to the release"]
+    lines = [
+        [
+            row.title,
+            number(median(turn.rate for turn in found[row.side])),
+            number(median(ratios(row.side, row.bare, "rate"))),
+            *beside_release(row),
+        ]
+        for row in rows
+    ]
+    return f"Each figure is the median of {len(found[rows[0].side])} rounds.\n\n{table(head, lines)}"
