@@ -30,6 +30,11 @@ class Volume:
         self.path = Path(f"/proc/{holder.pid}/root{self.beneath}")
         self.content = self.path.with_name("disk")
 
+    def run_inside(self, *command):
+        """Runs a command in the holder's namespace, where the volume is mounted at `beneath`."""
+        entering = ["nsenter", f"--target={self._holder.pid}", "--user", "--mount", "--preserve-credentials"]
+        subprocess.run([*entering, *command], check=True, capture_output=True)
+
     def do(self, action):
         """Has the holder run one of its methods. Returns the error's text, if any."""
         print(action, file=self._holder.stdin, flush=True)
@@ -63,8 +68,9 @@ class Volume:
 
 @contextmanager
 def private_volume(directory):
-    if not shutil.which("unshare"):
-        pytest.skip("unshare is not installed")
+    for program in ("unshare", "nsenter"):
+        if not shutil.which(program):
+            pytest.skip(f"{program} is not installed")
     for name in ("mount", "disk"):
         (directory / name).mkdir(parents=True)
     command = [*_PRIVATE, sys.executable, "-P", __file__]

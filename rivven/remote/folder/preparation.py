@@ -83,6 +83,10 @@ def _follow_links(path: Path) -> Path:
             raise StartFailed(reason, "name the directory itself, or make the link as root", ExitCode.STORAGE)
         real.stat()  # This raises for a loop, and for a link that leads nowhere.
         real = _follow_links(real.parent / real.readlink())
+    # The text of a link in /proc need not say where it leads. The marker would land beneath the volume.
+    if not os.path.samestat(_nearest(path), _nearest(real)):
+        reason = f"{path} leads into the mounts of another process"
+        raise StartFailed(reason, "run this where the volume is mounted", ExitCode.STORAGE)
     return real
 
 

@@ -59,7 +59,9 @@ def folder(tmp_path):
 @pytest.fixture
 def volume(tmp_path):
     with private_volume(tmp_path / "volume") as mounted:
-        execute([RIVVEN, "remote", "init-folder", mounted.path], check=True)
+        assert execute([RIVVEN, "remote", "init-folder", mounted.path]).returncode
+        assert not any(mounted.beneath.iterdir())
+        mounted.run_inside(RIVVEN, "remote", "init-folder", mounted.beneath)
         yield mounted
 
 
