@@ -40,9 +40,8 @@ async def tell_hidden_patterns(context: RequestContext, coordinator: GroupCoordi
     topics = [
         stored
         for stored, topic in names.topics().items()
-        if names.owns(stored)
-        and not (topic.internal or topic.kept)
-        and not strip_namespace_prefix(stored).startswith("__")
+        if names.owns(stored) and not (topic.internal or topic.kept)
+        if not strip_namespace_prefix(stored).startswith("__")
     ]
     groups = [each.group_id for each in await coordinator.list_groups(names.prefix)]
     found = Selection(

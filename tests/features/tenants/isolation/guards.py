@@ -126,7 +126,7 @@ NO_GUARDS = {
     "if context.names.owns(stored):": "It tells a queue that an import is masked, as its fetch is anyway.",
     "if self._context.names.owns(stored):": "It picks the topics whose masks and regions withhold schemas.",
     "names.owns(stored) and not (topic.internal": "It keeps imports out of what a bridge may miss.",
-    "if names.owns(each.group_id)": "Without it, translating another namespace's group fails the request.",
+    "filter(names.owns, groups)": "It keeps tenants' groups out of what a bridge of the root may miss.",
     "context.call.owns(group) and ": "It keeps tenants out of the gauge. The wall is asked about a reader.",
     "own = stored in topics and call.owns(stored)": "It spares an importer a false warning about its alias.",
 }
