@@ -15,6 +15,7 @@ from concurrent.futures import Future
 from concurrent.futures import TimeoutError as FutureTimeout
 from contextlib import contextmanager
 from contextvars import ContextVar
+from functools import partial
 from pathlib import Path
 from types import SimpleNamespace
 from typing import TYPE_CHECKING, Any, TypeVar
@@ -124,8 +125,8 @@ class Connection:
         """Whether to replace the admin client: after an outage it can hang on a dropped coordinator."""
         self.fetch_timed_out = False
         """Whether a consumer's fetch has timed out (see `consumer.small_fetches`). Its reader clears it."""
-        self.on_metadata_line: Callable[[str], None] | None = None
-        """Gets librdkafka's debug lines about metadata (see `consumer.recreated_topics`)."""
+        self.admin_settings: Mapping[str, Any] = {}
+        """Settings of the administration client that override those of the profile."""
         self.before_first_client: Callable[[bool], None] | None = None
         """Runs before a client is made, until it has returned once. It gets whether that is `admin`."""
         self._heard = False
@@ -176,9 +177,10 @@ class Connection:
         if (admin := self._admin) is None:
             from confluent_kafka.admin import AdminClient
 
-            configuration = self._configuration()
+            configuration = {**self._configuration(), **self.admin_settings}
             if self._known_servers:
-                configuration["bootstrap.servers"] = ",".join([self.profile.servers, *self._known_servers])
+                first = self.admin_settings.get("bootstrap.servers", self.profile.servers)
+                configuration["bootstrap.servers"] = ",".join([first, *self._known_servers])
             admin = self._admin = _create_client(AdminClient, configuration)
         return admin
 
@@ -270,7 +272,11 @@ class Connection:
         from confluent_kafka import Consumer
 
         self._prepare_first_client()
-        return _create_client(Consumer, {**self._configuration(), **settings})
+        configuration = {**self._configuration(), **settings}
+        if (own := settings.get("logger")) is not None:
+            # Only the log tells of a fetch that has timed out, so the program's logger does not replace ours.
+            configuration["logger"] = SimpleNamespace(log=partial(self._log_to_both, own))
+        return _create_client(Consumer, configuration)
 
     def share_consumer(self, settings: Mapping[str, Any]) -> ShareConsumer:
         """Creates a librdkafka share consumer. These settings override those of the client profile."""
@@ -491,6 +497,10 @@ class Connection:
             else:
                 self._was_accepted = _was_accepted(error.str())
 
+    def _log_to_both(self, own: logging.Logger, *entry: Any) -> None:
+        self._on_log(*entry)
+        own.log(*entry)
+
     def _on_log(self, level: int, form: str, facility: str, client: str, line: str) -> None:
         """Records failures from librdkafka's log, which alone reports a connection closed by the peer, as
         when a TLS listener gets plaintext."""
@@ -500,8 +510,6 @@ class Connection:
             self.fetch_timed_out = True
         if facility == "CLUSTERID" and "different ClusterId" in line:
             self.other_cluster_seen = True
-        if facility == "METADATA" and self.on_metadata_line is not None:
-            self.on_metadata_line(line)
         if facility != "FAIL":
             return
         original = line.partition("]: ")[2] or line

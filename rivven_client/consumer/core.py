@@ -43,7 +43,7 @@ from rivven_client.consumer.partitions import AssignedPartitions, is_incremental
 from rivven_client.consumer.reachability import ASK_S_MAX, ReachabilityCheck
 from rivven_client.consumer.reader_watch import watch_for
 from rivven_client.consumer.record_reader import NO_GROUP
-from rivven_client.consumer.recreated_topics import debug_contexts, note_recreated
+from rivven_client.consumer.recreated_topics import ASK_EVERY_S, TopicWatch, connection_for_ids
 from rivven_client.consumer.settings import settings_of, start_of
 from rivven_client.consumer.small_fetches import SMALL_FETCHES, has_fetch_sizes
 from rivven_client.consumer.standalone import StandalonePartitions
@@ -118,9 +118,7 @@ class BatchReading:
         self._partitions = AssignedPartitions(topics, self._start, _log.warning)
         self.ledger = self._partitions.ledger
         self._settings = settings_of(group, options, self._partitions.settings(automatic=self._by_itself))
-        self._settings["debug"] = debug_contexts({**self._connection.profile.settings, **self._settings})
-        self._recreated: set[str] = set()
-        self._connection.on_metadata_line = partial(note_recreated, self._recreated)
+        self._watch = self._new_watch(options.get("settings", {}))
         self._files = Watched(self._connection.files())
         self._arriving: list[PartitionByName] = []
         """New partitions, which are passed to librdkafka once the `on_assigned` hook has returned."""
@@ -156,6 +154,13 @@ class BatchReading:
 
     def _setting(self, name: str, default: Any) -> Any:
         return {**self._connection.profile.settings, **self._settings}.get(name, default)
+
+    def _new_watch(self, settings: Mapping[str, Any]) -> TopicWatch:
+        # Without a group there is an administration client already, which finds the partitions.
+        asking = self._connection if self._group is None else connection_for_ids(self._connection, settings)
+        refresh_s = float(self._setting("topic.metadata.refresh.interval.ms", -1)) / 1000
+        every_s = min(refresh_s, ASK_EVERY_S) if refresh_s > 0 else ASK_EVERY_S
+        return TopicWatch(asking, self._partitions.topics, _log.warning, every_s)
 
     def watch_deletions(self, hook: Callable[[PartitionByName, int, int], None]) -> None:
         """Lets `fetch` call `hook` with the first offset and end of each range that was deleted unread."""
@@ -253,11 +258,12 @@ class BatchReading:
         self._interrupted = True
         self._partitions.align(self.client)
         found = messages = serve_callbacks(self._consume, count, wait_s)
-        if self._recreated:
-            self._restart_recreated()
         if any(map(self._error_of, found)):
             self._note_errors(found)
             messages = [message for message in found if message.error() is None]
+        if not self.closed:
+            self._watch.after_poll(has_records=bool(messages))
+        self._restart_recreated()
         if messages:
             self.buffer.extend(self._partitions.admit(self.client, messages))
             self.input.begins |= self._partitions.restarted  # An abort must not return to the old offset.
@@ -265,21 +271,34 @@ class BatchReading:
         self._interrupted = False
         return bool(found)
 
+    def _check_topics(self) -> None:
+        """Make sure that the ledger's offsets are those of today's topics, as far as a broker tells."""
+        if not (self._ending or self._outage.is_confirmed):
+            self._watch.check()
+        self._restart_recreated()
+
+    def _check_topics_for_commit(self) -> None:
+        """Like `_check_topics`, but waits out an outage first, as the commit would."""
+        self._require_reachable()
+        self._watch.check_reachable()
+        self._restart_recreated()
+
     def _restart_recreated(self) -> None:
-        """Go to the start of topics that were created again. Their partitions stay astray until the next
-        poll, so no message from the old offsets is admitted."""
-        if self._connection.other_cluster_seen:
-            self._recreated.clear()  # A bridge's mirror has another id, but the same offsets.
-        for topic in list(self._recreated):
-            _log.warning("%s was deleted and created again; reading goes on at its start", topic)
-            partitions = self._partitions.forget_topic(topic)
+        """Go to the start of topics that were created again, and take back what was committed for them."""
+        for topic in list(self._watch.recreated):
+            partitions = self._partitions.positioned_in(topic)
             self.buffer.discard(set(partitions))
+            self._partitions.start_over(topic, self._watch.sizes[topic])
             for partition in partitions:
-                self._partitions.move(partition, 0)
                 self.input.note_recreated(partition)
             self._store()
-            self._commit_lowered(partitions)
-            self._recreated.discard(topic)
+            if self._commits_automatically:
+                self._commit_lowered(partitions)
+            elif self._group is not None and (self.input.transactional or self.input.committed_count):
+                with suppress(ClientFailed):  # The program's next commit includes them.
+                    starts = self._partitions.without_missing(dict.fromkeys(partitions, 0))
+                    self._partitions.commit(self.client, starts)
+            self._watch.recreated.discard(topic)
 
     def _consume(self, count: int, wait_s: float) -> list[Message]:
         """Take librdkafka's messages, and raise what a rebalance has raised meanwhile.
@@ -354,6 +373,8 @@ class BatchReading:
 
     def places(self) -> tuple[list[TopicPartition], Any]:
         """Returns the offsets to commit and the group metadata, for `send_offsets_to_transaction`."""
+        if self.input.in_block:
+            self._check_topics()
         offsets = self._offsets_to_commit()
         group = call_librdkafka(self._committer.consumer_group_metadata)
         if self._group is not None and self.input.transactional and not self._handed_over:
@@ -381,6 +402,7 @@ class BatchReading:
             return {}  # A rebalance hook is running, and the consumer seeks back only after the hook.
         # The hook that a close calls does not know whether the reader has failed.
         offsets = self.ledger.processed if self.buffer.frozen else self.ledger.delivered
+        offsets = self._partitions.without_missing(offsets)
         return {
             partition: offset for partition, offset in offsets.items() if partition not in self.input.doubtful
         }
@@ -393,6 +415,8 @@ class BatchReading:
 
     def commit(self) -> None:
         """Commit the offsets of all records that the application has received."""
+        if self._offsets_to_commit():
+            self._check_topics_for_commit()
         if offsets := self._offsets_to_commit():
             self._commit_offsets(self._committer, offsets)
         self.ledger.commit(offsets)
@@ -480,6 +504,7 @@ class BatchReading:
         """Resume these partitions, by default all that are paused."""
         paused = self._partitions.paused
         paused -= set(paused if places is None else places)
+        self._watch.note_resume()
         self._seek_to_ledger()
 
     def lag(self) -> dict[PartitionByName, int]:
@@ -549,6 +574,8 @@ class BatchReading:
     def _commit_and_close(self) -> None:
         client = self.client
         try:
+            if self._group is not None:
+                self._check_topics()
             self._store()
             if self._commits_automatically:
                 self._commit_at_end()
@@ -569,6 +596,7 @@ class BatchReading:
                         call_librdkafka(self._private.close)
             finally:
                 self._client, self._private, self._ending = None, None, False
+                self._watch.close()
                 self.buffer.discard(set(self.ledger.received))
 
     def _close_in_background(self, client: Consumer, wait_s: float) -> None:
@@ -595,6 +623,7 @@ class BatchReading:
         while owed := self.ledger.unconfirmed(owed):
             try:
                 if assigned := set(self.ledger.processed):
+                    self._check_topics_for_commit()
                     self._commit_offsets(self.client, self.ledger.offsets_to_commit())
                     if gone := sorted(owed.keys() - assigned):
                         _log.warning("%s went to another member before their last commit", gone)
@@ -617,6 +646,7 @@ class BatchReading:
         self._probe.waiting_since = _now()
         if self._group is None and not self.ledger.received:
             self._start_at(self._probe.call_with_retries(self._standalone.first_offsets))
+            self._watch.check()
         self._attach_client(self._connection.consumer(self._settings))
 
     def _start_at(self, starts: Offsets) -> None:
@@ -643,14 +673,15 @@ class BatchReading:
         self._client = client
         self._checked_at = self._lowered_at = _now()
 
-    def _assign_new_partitions(self) -> None:
-        """Assign newly added partitions to a consumer without a group. All their records are new, so they are
-        read from the beginning.
+    def _follow_partitions(self) -> None:
+        """Without a group, drop the partitions that a re-created topic lacks, and assign newly added ones.
+        All their records are new, so they are read from the beginning.
         """
-        refresh_s = float(self._setting("topic.metadata.refresh.interval.ms", -1)) / 1000
-        if new := dict.fromkeys(
-            self._standalone.poll_new_partitions(refresh_s).difference(self.assignment()), 0
-        ):
+        wanted = self._standalone.wanted(self._watch.sizes)
+        if gone := self._partitions.missing - wanted:
+            call_librdkafka(self.client.incremental_unassign, to_topic_partitions(gone))
+            self._partitions.revoke(self.client, gone, carry=False)
+        if new := dict.fromkeys(wanted.difference(self.assignment()), 0):
             if isinstance(self._start, datetime) and self._start.timestamp() > time.time():
                 new = self._offsets_at(list(new), self._start)
             self._start_at(new)
@@ -662,7 +693,6 @@ class BatchReading:
         if client is self._client:
             try:
                 self._rebalancing = True
-                self._restart_recreated()
                 step(from_topic_partitions(parts))
             except BaseException as error:
                 if self._held_errors is None:
@@ -677,6 +707,7 @@ class BatchReading:
         self._partitions.add(partitions)
         try:
             self._arriving = partitions
+            self._check_topics()  # The ids come first, so that no offset is older than its id.
             self._find_positions()
             if self._on_assigned is not None:
                 self._on_assigned(list(partitions))
@@ -698,6 +729,8 @@ class BatchReading:
 
     def _handle_revocation(self, partitions: list[PartitionByName]) -> None:
         try:
+            if not self.closed:  # A close has checked them.
+                self._check_topics()
             if self._on_revoked is not None:
                 self._on_revoked(list(partitions))
         finally:
@@ -727,7 +760,7 @@ class BatchReading:
             self._checked_at = _now()  # The look-up may have taken long.
         if self._group is None:
             with suppress(ClientFailed):  # The next check tries again.
-                self._assign_new_partitions()
+                self._follow_partitions()
         if self._connection.fetch_timed_out:
             self._shrink_fetches()
         if self._files.changed():
@@ -752,8 +785,7 @@ class BatchReading:
             return  # The certificate files are still being written, so the old client goes on for now.
         self._settings = settings
         self._files.mark_as_read()
-        self._connection.close()
-        self._standalone.forget_requests()
+        self._watch.close()
         self._update_ledger()
         paused = set(self._partitions.paused)
         if self._group is not None:

@@ -53,6 +53,8 @@ class AssignedPartitions:
         """The processed offsets of revoked partitions, which count if the next assignment returns them."""
         self.restarted: Offsets = {}
         """The new starts of partitions whose offsets have gone back, until the consumer has noted them."""
+        self.missing: set[PartitionByName] = set()
+        """The assigned partitions that their re-created topic lacks. A commit for them would fail."""
         self.survey_is_due = False
         self.on_deleted: Callable[[PartitionByName, int, int], None] | None = None
         """Hears the first offset and the end of each range that was deleted before it was read."""
@@ -145,7 +147,7 @@ class AssignedPartitions:
         # librdkafka would keep them paused if they return.
         client.resume(to_topic_partitions(partitions & (self.paused | self.unpositioned | self._astray)))
         self.ledger.remove(partitions)
-        for state in (self.paused, self.unpositioned, self._astray, self._sought):
+        for state in (self.paused, self.unpositioned, self._astray, self._sought, self.missing):
             state.difference_update(partitions)
         self.require_seek(self.ledger.received)
 
@@ -155,14 +157,37 @@ class AssignedPartitions:
         self.ledger.start_at({partition: offset})
         self.unpositioned.discard(partition)
 
-    def forget_topic(self, topic: str) -> list[PartitionByName]:
-        """Drops what was kept of a topic that was created again. Returns its partitions in the ledger."""
-        for partition in {*self.carried, *self._starts.chosen, *self.ledger.confirmed}:
+    def topics(self) -> set[str]:
+        """Returns the topics of the assigned partitions."""
+        return {topic for topic, _ in self.unpositioned.union(self.ledger.received)}
+
+    def positioned_in(self, topic: str) -> list[PartitionByName]:
+        """Returns the topic's partitions in the ledger."""
+        return [partition for partition in self.ledger.received if partition[0] == topic]
+
+    def start_over(self, topic: str, size: int) -> None:
+        """Goes to the start of a topic that was created again, and drops what was kept of the old one.
+
+        Its partitions are astray then, so no message from the old offsets is admitted.
+        """
+        self._warn(f"{topic} was deleted and created again; reading goes on at its start")
+        known = {*self.carried, *self._starts.chosen, *self.ledger.confirmed, *self.ledger.received}
+        for partition in known | self.unpositioned:
             if partition[0] == topic:
                 self.carried.pop(partition, None)
-                self.ledger.confirmed.pop(partition, None)
+                self.missing.discard(partition)
+                self._sought_twice.pop(partition, None)
+                self.ledger.forget_confirmed(partition, goes_back=partition in self.ledger.received)
                 self._starts.note_recreated(partition)
-        return [partition for partition in self.ledger.received if partition[0] == topic]
+        for partition in self.positioned_in(topic):
+            self.move(partition, 0)
+            if partition[1] >= size:
+                self.missing.add(partition)
+                self.ledger.confirm({partition: 0})  # So no commit is owed for it.
+
+    def without_missing(self, offsets: Offsets) -> Offsets:
+        """Returns the offsets that can be committed. A partition that has moved on exists by now."""
+        return {partition: at for partition, at in offsets.items() if at or partition not in self.missing}
 
     def require_seek(self, partitions: Iterable[PartitionByName]) -> None:
         """Notes that librdkafka may have left the ledger's offsets in these partitions."""

@@ -6,7 +6,6 @@ import logging
 import time
 from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass
-from functools import partial
 from typing import TYPE_CHECKING, Any
 
 from rivven_client.admin.groups import committed_offsets, target_offsets
@@ -16,7 +15,7 @@ from rivven_client.callback_errors import serve_callbacks
 from rivven_client.connection import Connection
 from rivven_client.consumer.librdkafka_calls import from_topic_partitions, partition_of, topic_partitions_at
 from rivven_client.consumer.partitions import AssignedPartitions, is_incremental
-from rivven_client.consumer.recreated_topics import debug_contexts, note_recreated
+from rivven_client.consumer.recreated_topics import TopicWatch
 from rivven_client.consumer.small_fetches import SMALL_FETCHES, has_fetch_sizes
 from rivven_client.failures import ClientFailed, FailureKind, from_kafka_error
 from rivven_client.records import UNREADABLE, raw_headers
@@ -101,9 +100,8 @@ class RecordReader:
         self._in_hand: PartitionByName | None = None
         self._look_up_at = 0.0
         self._stopped = False
-        self._warn = warn
-        self._recreated: set[str] = set()
-        connection.on_metadata_line = partial(note_recreated, self._recreated)
+        self._only_partition = partition
+        self._watch = TopicWatch(connection, lambda: set(topics), warn)
         no_wait = {"fetch.wait.max.ms": END_FETCH_WAIT_MS} if to_the_end else {}
         self._settings: dict[str, Any] = {
             **no_wait,
@@ -112,13 +110,13 @@ class RecordReader:
             "auto.commit.interval.ms": COMMIT_EVERY_MS,
             # EOF is the only sign of the end if compaction removed the last records.
             "enable.partition.eof": True,
-            "debug": debug_contexts(connection.profile.settings),
         }
         self._consumer = connection.consumer(self._settings)
         self._starts: dict[PartitionByName, int] = {}
         """The offsets at which a reader without a group has begun."""
         if group is None:
             starts = self._starts = self._assign(start or Start(), partition)
+            self._watch.check()
         else:
             for topic in topics:
                 partition_numbers(connection, topic)  # a missing topic is an error, not silence
@@ -182,37 +180,58 @@ class RecordReader:
         self._stopped = True
 
     def _poll(self) -> Message | None:
-        message: Message | None = serve_callbacks(self._consumer.poll, QUIET_POLL_S)
-        while self._recreated:
-            topic = self._recreated.pop()
-            # A bridge's mirror in another cluster has another id, but the same offsets.
-            if topic in self._topics and not self._connection.other_cluster_seen:
-                self._restart(topic)
-                if message is not None and message.topic() == topic:
-                    message = None
+        # Only a poll that does not wait shows whether the records were interrupted.
+        message = self._poll_once(0)
+        return self._poll_once(QUIET_POLL_S) if message is None else message
+
+    def _poll_once(self, wait_s: float) -> Message | None:
+        self._partitions.align(self._consumer)
+        message: Message | None = serve_callbacks(self._consumer.poll, wait_s)
+        self._watch.after_poll(has_records=message is not None and message.error() is None)
+        if self._watch.recreated:
+            if message is not None and message.topic() in self._watch.recreated:
+                message = None
+            self._restart_recreated()
         return message
 
-    def _restart(self, topic: str) -> None:
-        """Goes to the start of a topic that was created again."""
-        self._warn(f"{topic} was deleted and created again; reading goes on at its start")
-        if self._group is None:
-            starts = {partition: 0 for partition in self._starts if partition[0] == topic}
-            self._starts |= starts
-            self._consumer.incremental_unassign(topic_partitions_at(starts))
-            self._consumer.incremental_assign(topic_partitions_at(starts))
-            return
-        partitions = self._partitions.forget_topic(topic)
-        for partition in partitions:
-            self._partitions.move(partition, 0)
-        self._partitions.store(self._consumer, partitions)
-        self._partitions.commit_lowered(self._consumer, partitions)
+    def _check_topics(self) -> None:
+        """Makes sure that a member's offsets are those of today's topics, as far as a broker tells."""
+        self._watch.check()
+        self._restart_recreated()
+
+    def _restart_recreated(self) -> None:
+        """Goes to the start of the topics that were created again."""
+        for topic in list(self._watch.recreated):
+            self._partitions.start_over(topic, self._watch.sizes[topic])
+            if self._group is None:
+                self._assign_again(topic)
+            else:
+                partitions = self._partitions.positioned_in(topic)
+                self._partitions.store(self._consumer, partitions)
+                self._partitions.commit_lowered(self._consumer, partitions)
+            self._watch.recreated.discard(topic)
+            if self._ends is not None and not self._stopped:
+                self._done = {partition for partition in self._done if partition[0] != topic}
+                self._ends |= {key: end for key, end in self._readable_ends().items() if key[0] == topic}
+
+    def _assign_again(self, topic: str) -> None:
+        """Replaces the partitions of the old topic by those of the new one, from their starts."""
+        old = {
+            partition: self._starts.pop(partition)
+            for partition in list(self._starts)
+            if partition[0] == topic
+        }
+        numbers = range(self._watch.sizes[topic]) if self._only_partition is None else [self._only_partition]
+        new = {(topic, number): 0 for number in numbers}
+        self._starts |= new
+        self._consumer.incremental_unassign(topic_partitions_at(old))
+        self._consumer.incremental_assign(topic_partitions_at(new))
 
     def _poll_as_member(self) -> Message | None:
         partitions, client = self._partitions, self._consumer
         if partitions.survey_is_due or (partitions.unpositioned and time.monotonic() > self._look_up_at):
             partitions.refresh_metadata(client)
             self._find_positions()
-        partitions.align(client)
         message = self._poll()
         if message is None:
             return None
@@ -238,6 +257,7 @@ class RecordReader:
             return  # A client that closes answers no offset query.
         partitions = from_topic_partitions(parts)
         self._partitions.add(partitions)
+        self._check_topics()
         self._find_positions()
         incremental = is_incremental(self._connection.profile.settings)
         self._partitions.assign(client, partitions, incremental=incremental)
@@ -250,6 +270,8 @@ class RecordReader:
         self._look_up_at = time.monotonic() + LOOK_UP_EVERY_S
 
     def _on_revoke(self, client: Consumer, parts: list[TopicPartition]) -> None:
+        if not self._stopped:  # A close has checked them.
+            self._check_topics()
         self._partitions.revoke(client, set(from_topic_partitions(parts)), carry=True)
 
     def _is_starved(self, quiet_s: float) -> bool:
@@ -300,6 +322,8 @@ class RecordReader:
             self._consumer.close()
 
     def _commit(self) -> None:
+        if self._ledger.processed:
+            self._check_topics()
         self._partitions.commit(self._consumer, self._ledger.offsets_to_commit())
 
     def _assign(self, start: Start, partition: int | None) -> dict[PartitionByName, int]:

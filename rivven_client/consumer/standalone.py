@@ -2,10 +2,8 @@
 
 from __future__ import annotations
 
-import time
-from collections.abc import Collection, Sequence
+from collections.abc import Collection, Mapping, Sequence
 from datetime import datetime
-from typing import TYPE_CHECKING, Any
 
 from rivven_client.admin.groups import target_offsets
 from rivven_client.connection import Connection
@@ -16,13 +14,6 @@ from rivven_client.failures import (
     Refused,
 )
 from rivven_client.types import PartitionByName
-
-if TYPE_CHECKING:
-    from concurrent.futures import Future
-
-
-PARTITIONS_EVERY_S = 5.0
-"""How often a consumer without a group looks for new partitions."""
 
 
 class StandalonePartitions:
@@ -39,8 +30,7 @@ class StandalonePartitions:
         self._topics = topics
         self._start = start
         self._numbers = numbers
-        self._answers: dict[str, Future[Any]] = {}
-        self._describe_at = 0.0
+        self._found: set[PartitionByName] = set()
 
     def first_offsets(self) -> Offsets:
         """Returns the partitions with their starts."""
@@ -53,25 +43,11 @@ class StandalonePartitions:
         missing = [number for number in self._numbers if not any(key[1] == number for key in found)]
         if missing:
             raise Refused(f"there is no partition {missing[0]}", FailureKind.NOT_FOUND)
+        self._found = set(found)
         return {key: offset for key, offset in found.items() if key[1] in self._numbers}
 
-    def poll_new_partitions(self, refresh_s: float) -> set[PartitionByName]:
-        """Asks for the topics from time to time, without waiting. Returns the partitions of new answers."""
-        from confluent_kafka import TopicCollection
-
-        found: set[PartitionByName] = set()
+    def wanted(self, sizes: Mapping[str, int]) -> set[PartitionByName]:
+        """Returns the partitions to read in topics of these sizes."""
         if self._numbers is not None:
-            return found
-        admin = self._connection.admin()
-        admin.poll(0)
-        if not self._answers and time.monotonic() > self._describe_at:
-            self._describe_at = time.monotonic() + (refresh_s if refresh_s > 0 else PARTITIONS_EVERY_S)
-            self._answers = dict(admin.describe_topics(TopicCollection(list(set(self._topics)))))
-        for topic, answer in list(self._answers.items()):
-            if answer.done() and self._answers.pop(topic).exception() is None:
-                found |= {(topic, part.id) for part in answer.result().partitions}
-        return found
-
-    def forget_requests(self) -> None:
-        """Stops waiting for the answers of an administration client that was closed."""
-        self._answers = {}
+            return {(topic, number) for topic, number in self._found if number in self._numbers}
+        return {(topic, number) for topic, size in sizes.items() for number in range(size)}
