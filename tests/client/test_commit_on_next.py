@@ -53,6 +53,16 @@ async def test_last_awaited_item_needs_a_commit(orders, batches, commits, commit
     assert orders.committed() == committed
 
 
+@pytest.mark.parametrize(("commit", "committed"), [("on_next", 2), ("processed", 3), ("manual", 1)])
+def test_each_mode_marks_what_the_reference_says(orders, commit, committed):
+    with orders.consumer(commit=commit) as consumer:
+        next(consumer)
+        consumer.commit()
+        next(consumer)
+        next(consumer)
+    assert orders.committed() == committed
+
+
 def test_transaction_marks_what_is_in_hand(orders):
     with (
         sync.Producer(transactional_id=orders.name, **orders.login) as producer,
