@@ -94,7 +94,7 @@ nightly:  ## before a release: all jobs of `make soak` without a budget; it take
 	@$(PYTHON) tools/environment.py optimised $(VENV)
 	@exec $(BIN)/python -m tools.soak --jobs $(JOBS) $(TESTS)
 
-pythons:  ## the tests of TLS with every other Python from 3.11 to 3.14 that the machine has
+pythons:  ## the tests of TLS and of consumers' endings with every other Python from 3.11 to 3.14 that the machine has
 	@$(PYTHON) tools/pythons.py
 
 docs:  ## build the manual and the book for contributors as sites in build/; a broken link or anchor fails it

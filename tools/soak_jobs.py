@@ -328,5 +328,5 @@ def all_jobs() -> list[Job]:
         if version != sys.version_info[:2]:
             name = "%d.%d" % version
             command = f"WORKERS=2 {PYTHON} tools/pythons.py {name}"
-            jobs.append(Job(f"python-{name}", command, areas_of("tls peers"), 2, 300))
+            jobs.append(Job(f"python-{name}", command, areas_of("tls peers rivven_client/consumer/"), 2, 600))
     return jobs

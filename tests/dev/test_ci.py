@@ -11,6 +11,7 @@ import pytest
 import yaml
 
 from tests.architecture.source import ROOT
+from tools.pythons import SUPPORTED
 
 pytestmark = pytest.mark.medium
 
@@ -174,6 +175,13 @@ def test_scheduled_workflow_runs_the_nightly_tests_of_every_folder(ci):
     assert job["strategy"]["matrix"]["stage"] == with_folders
     [step] = [step for step in job["steps"] if ".ci/run" in step.get("run", "")]
     assert all(ci(stage, **step["env"])[1][-1].startswith("test MARKS=nightly ") for stage in with_folders)
+
+
+def test_scheduled_workflow_runs_make_pythons_with_every_newer_python(ci):
+    job = yaml.safe_load((ROOT / ".github/workflows/nightly.yml").read_text())["jobs"]["pythons"]
+    assert job["strategy"]["matrix"]["python"] == [f"{major}.{minor}" for major, minor in SUPPORTED[1:]]
+    assert job["steps"][-1]["run"].endswith(".ci/run pythons")
+    assert ci("pythons") == (0, ["pythons"])
 
 
 @pytest.mark.slow

@@ -42,6 +42,8 @@ class Program:
         self.options |= {"values": self, "on_assigned": self.rebalanced, "on_revoked": self.rebalanced}
         self.consumer = self.producer = None
         self.stopping = False
+        self.fatal = (Mishap,) if shape.gives_up else ()
+        """The errors at which the loop is left from its `except` block, as `gives_up` says."""
         self.countdowns = {}
         self.unreadable = {}
         """The values on which the format fails, until the program makes a new consumer."""
@@ -150,17 +152,26 @@ class Blocking(Program):
                         self.consumer.close()
 
     def read(self):
-        size = self.shape.batch
         while True:
             try:
-                for taken in self.consumer.batches(size) if size else self.consumer:
-                    self.handle(taken if size else [taken])
-                    if self.stopping:
-                        break
+                self.iterate()
             except BadValue as error:
                 self.set_aside(error)
             else:
                 return
+
+    def iterate(self):
+        size = self.shape.batch
+        for taken in self.consumer.batches(size) if size else self.consumer:
+            try:
+                self.handle(taken if size else [taken])
+            except self.fatal as error:
+                if self.shape.gives_up == "break":
+                    break
+                return repr(error)
+            if self.stopping:
+                break
+        return None
 
     def handle(self, records):
         if self.producer is None:
@@ -228,9 +239,15 @@ class Asynchronous(Program):
 
     async def iterate(self, source):
         async for taken in source:
-            await self.handle(taken if self.shape.batch else [taken])
+            try:
+                await self.handle(taken if self.shape.batch else [taken])
+            except self.fatal as error:
+                if self.shape.gives_up == "break":
+                    break
+                return repr(error)
             if self.stopping:
                 break
+        return None
 
     async def poll(self, source):
         while not self.stopping:
@@ -241,7 +258,10 @@ class Asynchronous(Program):
                 continue
             except StopAsyncIteration:
                 return
-            await self.handle(taken if self.shape.batch else [taken])
+            try:
+                await self.handle(taken if self.shape.batch else [taken])
+            except self.fatal:
+                return
 
     async def handle(self, records):
         if self.producer is None:

@@ -49,9 +49,10 @@ class Service(Scenario):
     always = ("rebalance", "certificate_change")
     """These rare steps end a history that has not had them."""
 
-    def __init__(self, site, sdk, directory, seed):
+    def __init__(self, site, sdk, directory, seed, commit="processed"):
         super().__init__()
         self.site, self.sdk, self.directory = site, sdk, directory
+        self.commit = commit
         # The driver's seed is shared by all kinds of service, which should not all get the same shapes.
         self.shapes = Random(f"{type(self).__name__} {seed}")
         self.settings = QUICK | self.shapes.choice(PROTOCOLS)
@@ -80,15 +81,19 @@ class Service(Scenario):
     def shape(self):
         choose = self.shapes.choice
         closing = choose(["with", "finally", "except, finally"] * 4 + ["never"])
+        goes_on = closing in ("with", "finally") and choose([True, False])
+        gives_up = not goes_on and choose([None, "break", "return"])
+        # Outside a `for` statement, the default cannot learn of an exception that was caught.
+        needs_for = self.commit == "processed" and (gives_up or closing == "except, finally")
         return {
             "blocking": choose([True, False]),
             "batch": choose([0, 7, 500]),
             "closing": closing,
-            "goes_on": closing in ("with", "finally") and choose([True, False]),
+            "goes_on": goes_on,
+            "gives_up": gives_up,
             "on_sigterm": choose(["exit", "flag", "close"]),
-            # Outside a `for` statement, a consumer cannot learn of an exception that was caught.
-            "patience_s": None if closing == "except, finally" else choose([None, 0.01]),
-            "options": {"commit_every_s": choose([0.05, 5])},
+            "patience_s": None if needs_for else choose([None, 0.01]),
+            "options": {"commit": self.commit, "commit_every_s": choose([0.05, 5])},
         }
 
     def arguments(self, slot):
@@ -311,7 +316,7 @@ class TransactionalService(Service):
 
     def shape(self):
         shape = super().shape()
-        shape["options"]["commit"] = self.shapes.choice(["manual", "processed"])
+        shape["options"]["commit"] = self.shapes.choice(["manual", self.commit])
         return shape
 
     def feed(self, partitions=range(QUIET)):

@@ -21,6 +21,10 @@ pytestmark = [pytest.mark.slow, pytest.mark.cluster, pytest.mark.timeout(600)]
 
 SEEDS = seeds(1)
 STEPS = {ServiceFromLatest: 1, CommandService: 2, TransactionalService: 7, Service: 14}
+SERVICES = [
+    *((kind, "processed") for kind in STEPS),
+    *((kind, "on_next") for kind in STEPS if kind is not CommandService),  # The command has no such option.
+]
 WITHOUT_LEDGER = "f9bf25dd"
 """0.6.0, which committed librdkafka's position."""
 
@@ -35,10 +39,10 @@ def site(tmp_path_factory):
     signal.signal(signal.SIGINT, before)
 
 
-@pytest.mark.parametrize("kind", STEPS)
+@pytest.mark.parametrize(("kind", "commit"), SERVICES)
 @pytest.mark.parametrize("seed", SEEDS)
-def test_no_record_is_skipped_however_programs_end(site, tmp_path, kind, seed):
-    with closing(kind(site, ROOT, tmp_path, seed)) as service:
+def test_no_record_is_skipped_however_programs_end(site, tmp_path, kind, commit, seed):
+    with closing(kind(site, ROOT, tmp_path, seed, commit)) as service:
         service.begin()
         play(service, seed, STEPS[kind])
 
