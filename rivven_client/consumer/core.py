@@ -41,7 +41,7 @@ from rivven_client.consumer.offset_ledger import Offsets
 from rivven_client.consumer.options import ConsumerOptions, Hook, check_consumer_arguments
 from rivven_client.consumer.partitions import AssignedPartitions, is_incremental
 from rivven_client.consumer.reachability import ASK_S_MAX, ReachabilityCheck
-from rivven_client.consumer.reader_watch import watch_for
+from rivven_client.consumer.reader_watch import ReaderWatch
 from rivven_client.consumer.record_reader import NO_GROUP
 from rivven_client.consumer.recreated_topics import ASK_EVERY_S, TopicWatch, connection_for_ids
 from rivven_client.consumer.settings import settings_of, start_of
@@ -140,7 +140,7 @@ class BatchReading:
         self.buffer = RecordBuffer(
             self._partitions, self._outcomes, pace, values, options.get("payloads"), self._connection.profile
         )
-        self.reader = watch_for(commit, self.buffer)
+        self.reader = _watch_for(commit, self.buffer)
         self._probe = ReachabilityCheck(self._connection, topics)
         self._standalone = StandalonePartitions(
             self._connection, self._topics, self._start, options.get("partitions")
@@ -836,6 +836,15 @@ class BatchReading:
         which the user's ACLs may deny.
         """
         return self._group is None and error.name() == "GROUP_AUTHORIZATION_FAILED"
+
+
+def _watch_for(commit: str, buffer: RecordBuffer) -> ReaderWatch:
+    """Returns the watch for this value of the option `commit`."""
+    if commit == "on_next":
+        return ReaderWatch()
+    from rivven_client.consumer.clean_close import FrameWatch  # Only these modes read frames and bytecode.
+
+    return FrameWatch(buffer)
 
 
 def _require_all_offsets(found: Offsets, partitions: list[PartitionByName]) -> Offsets:

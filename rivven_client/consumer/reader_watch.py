@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-from rivven_client.consumer.buffer import RecordBuffer
-
 
 class ReaderWatch:
     """Takes no close for a sign of success, so it need not know who reads, or how their loop has ended."""
@@ -27,12 +25,3 @@ class ReaderWatch:
     def close_is_clean(self) -> bool:
         """Whether a close by the caller shows that what is in hand was processed."""
         return False
-
-
-def watch_for(commit: str, buffer: RecordBuffer) -> ReaderWatch:
-    """Returns the watch for this value of the option `commit`."""
-    if commit == "on_next":
-        return ReaderWatch()
-    from rivven_client.consumer.clean_close import FrameWatch  # Only these modes read frames and bytecode.
-
-    return FrameWatch(buffer)
