@@ -15,6 +15,7 @@ from rivven_cli.effects import warn_of_effects, will_ask
 from rivven_cli.session import CliSession
 from rivven_client.admin import dry_runs, groups, topics
 from rivven_client.admin.delete_records import Trim
+from rivven_client.admin.job_previews import preview_jobs
 from rivven_client.admin.own_rights import visible_settings
 from rivven_client.admin.security import allowed_on_cluster
 from rivven_client.admin.topic_facts import fetch_local_starts, fetch_topic_facts, side_question_seconds
@@ -22,6 +23,7 @@ from rivven_client.connection import Connection, request_deadline
 from rivven_client.failures import ClientFailed, FailureKind
 from rivven_client.profile import ProfileError
 from rivven_shared.effects.effect import Effect
+from rivven_shared.effects.jobs import JobPreview, JobQuery, describe_jobs
 from rivven_shared.effects.retention import (
     WATCHED_SETTINGS,
     Contents,
@@ -48,7 +50,11 @@ def find_alteration_effects(
         inherited = {setting: old[setting] for setting in old if setting not in own}
         defaults = read_topic_defaults(connection) | inherited
     change = RetentionChange(shown or name, old, settings_after(old, changes, defaults))
-    return change.effects(measure_contents(connection, name, change))
+    contents = measure_contents(connection, name, change)
+    effects = change.effects(contents)
+    if (query := change.plan_job_count(contents)) is not None:
+        effects += describe_jobs(change.topic, preview_jobs(connection, name, query), is_certain=False)
+    return effects
 
 
 def _read_settings(connection: Connection, name: str) -> dict[str, str]:
@@ -169,7 +175,12 @@ def find_deletion_effects(connection: Connection, names: Sequence[str], *, count
     return found
 
 
-def find_trim_effects(connection: Connection, name: str, plan: Sequence[Trim]) -> list[Effect]:
+def preview_trimmed_jobs(connection: Connection, name: str, plan: Sequence[Trim]) -> JobPreview:
+    cuts = {each.partition: each.after for each in plan if each.after > each.before}
+    return preview_jobs(connection, name, JobQuery("trim", offsets=cuts)) if cuts else JobPreview()
+
+
+def find_trim_effects(connection: Connection, name: str, plan: Sequence[Trim], jobs: JobPreview) -> list[Effect]:
     """Returns what the groups that the user may describe would miss."""
     deleted = {each.partition: range(each.before, each.after) for each in plan if each.after > each.before}
     if not deleted:
@@ -193,7 +204,7 @@ def find_trim_effects(connection: Connection, name: str, plan: Sequence[Trim]) -
                     for each in (found.offsets if found else ())
                     if each.topic == name and each.committed >= 0
                 }
-    return describe_trim(name, deleted, positions)
+    return describe_trim(name, deleted, positions, jobs)
 
 
 @contextmanager

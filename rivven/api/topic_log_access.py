@@ -40,7 +40,7 @@ from rivven.errors import (
     TopicIsMirror,
     without_traceback,
 )
-from rivven.log.aborted_transactions import Aborted
+from rivven.log.aborted_transactions import Aborted, empty_aborted_batches
 from rivven.log.batch_search import ReadRequest
 from rivven.log.bulk_append import NOT_APPENDED, AppendPass, can_bulk_append
 from rivven.log.file_spans import FileSpan
@@ -757,6 +757,18 @@ async def find_waiting_record(partition: Partition, offset: int) -> tuple[int, i
                 return found
         offset = header.last_offset + 1
     return header.base_offset, header.max_timestamp
+
+
+async def read_for_counting(
+    partition: Partition, offset: int, bytes_max: int, committed_only: bool
+) -> tuple[bytes, int]:
+    """Returns batches from `offset` on, with the aborted ones emptied, and the size that was read.
+
+    No mask applies, so the caller must give out nothing but counts. Raises RivvenError.
+    """
+    buffers, size, aborted = await _read_tiers(partition, offset, bytes_max, committed_only, True, False, True)
+    batches = b"".join(buffers)
+    return empty_aborted_batches(aborted, batches) if aborted else batches, size
 
 
 @asynccontextmanager

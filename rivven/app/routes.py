@@ -58,6 +58,7 @@ from rivven.http.admin.cluster import (
     trust_clock_route,
 )
 from rivven.http.admin.keys import cluster_secret, encryption_keys, secret_rotation, shared_secrets
+from rivven.http.admin.messaging import affected_jobs
 from rivven.http.admin.messaging import (
     deleted_topics,
     groups,
@@ -96,6 +97,7 @@ def all_routes(services: AdminServices, features: Features, document: OpenApiDoc
         *topics.routes(services),
         *broker_settings.routes(services),
         *groups.routes(services, explainer),
+        *affected_jobs.routes(services),
         *redrives.routes(services.kafka),
         *streams_groups.routes(services.groups),
         *caches.routes(features.caches.entry),

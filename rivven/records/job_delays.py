@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from contextlib import suppress
+from typing import NamedTuple
 
 from rivven.records.batch import BatchHeader, batch_body, batch_spans, iterate_batches
 from rivven.records.decode_errors import RecordsUnreadable
@@ -16,6 +17,18 @@ DELAYS_MAX = 512
 """The most delayed jobs that one search of a queue's batches returns. This bounds the coordinator's work on
 them.
 """
+
+
+LISTED_JOBS_MAX = 5_000
+"""The most jobs that one call of `list_jobs` returns, so that the event loop soon has read its answer."""
+
+
+class StoredJob(NamedTuple):
+    offset: int
+    timestamp_ms: int
+    due_ms: int
+    """It is 0 without a delay, and -1 if the header is invalid."""
+    is_too_late: bool
 
 
 def not_before_ms(value: bytes | None) -> int | None:
@@ -61,6 +74,37 @@ def delays_in(
                     delays.append((offset, due_ms, too_late))
                 wanted -= 0 <= due_ms <= now_ms
     return delays, None
+
+
+def list_jobs(
+    data: bytes, first: int, end: int, now_ms: int, retention_ms: int
+) -> tuple[list[tuple[int, int, int, bool]], int, int]:
+    """Returns the fields of `StoredJob` for the records of these batches from `first` to before `end`.
+
+    Also returns the offset that it has reached, and the bytes that it has read. It stops at a batch that
+    cannot be read.
+    """
+    jobs, reached, inflated = list[tuple[int, int, int, bool]](), first, 0
+    with suppress(RecordsUnreadable):
+        for position, header in iterate_batches(data):
+            if header.base_offset >= end:
+                return jobs, end, inflated
+            if inflated >= STEP_BYTES:
+                break
+            if header.record_count and not header.is_control:
+                body = batch_body(data, position, header)
+                inflated += len(body)
+                for span in batch_spans(header, body):
+                    if (offset := header.base_offset + span.offset_delta) < reached:
+                        continue
+                    if offset >= end or len(jobs) >= LISTED_JOBS_MAX:
+                        return jobs, offset, inflated
+                    due_ms = _due_ms(body, span)
+                    too_late = due_ms > 0 and _is_too_late(header, span, due_ms, now_ms, retention_ms)
+                    jobs.append((offset, _timestamp_ms(header, span, now_ms), due_ms, too_late))
+                    reached = offset + 1
+            reached = max(reached, header.last_offset + 1)
+    return jobs, reached, inflated
 
 
 def _due_ms(body: bytes, span: RecordSpan) -> int:

@@ -38,6 +38,7 @@ from rivven_client.admin import rest
 from rivven_client.failures import ClientFailed, FailureKind
 from rivven_shared.durations import duration_text
 from rivven_shared.effects.effect import Effect
+from rivven_shared.effects.jobs import JobQuery, concerns_jobs, total_jobs
 from rivven_shared.effects.offsets import describe_group_deletion
 
 if TYPE_CHECKING:
@@ -288,9 +289,14 @@ def delete(session: CliSession, names: tuple[str, ...], yes: bool, dry_run: bool
 
     checked = {name: _check_deletion(session, name, dry_run=dry_run) for name in dict.fromkeys(names)}
     known = {name: info for name, info in checked.items() if info is not None}
-    warn_of_effects([effect for info in known.values() for effect in _describe_deletion(info)])
+    effects = {name: _describe_deletion(session, info) for name, info in known.items()}
+    warn_of_effects([effect for own in effects.values() for effect in own])
     if dry_run:
-        rows = [{"group": name, "offsets": len(_committed_offsets(info))} for name, info in known.items()]
+        rows = [
+            {"group": name, "offsets": len(_committed_offsets(info))}
+            | (total_jobs(effects[name]) if concerns_jobs(effects[name]) else {})
+            for name, info in known.items()
+        ]
         show_rows(output, rows, ("group", "offsets"))
         return
     unknown = [name for name in checked if name not in known]
@@ -322,11 +328,15 @@ def _committed_offsets(info: GroupInfo) -> list[OffsetInfo]:
     return [each for each in info.offsets if each.committed >= 0]
 
 
-def _describe_deletion(info: GroupInfo) -> list[Effect]:
+def _describe_deletion(session: CliSession, info: GroupInfo) -> list[Effect]:
+    from rivven_client.admin.job_previews import preview_jobs
     from rivven_shared.lag_causes import total_lag
 
     offsets, lag = len(_committed_offsets(info)), total_lag([each.lag for each in info.offsets])
-    return describe_group_deletion(info.group, offsets, lag, is_share=info.kind == "share")
+    is_share = info.kind == "share"
+    topics = sorted({each.topic for each in info.offsets}) if is_share else []
+    jobs = {topic: preview_jobs(session.connection, topic, JobQuery("deletion", info.group)) for topic in topics}
+    return describe_group_deletion(info.group, offsets, lag, is_share=is_share, jobs=jobs)
 
 
 @group.command("redrive")

@@ -23,7 +23,8 @@ from rivven_cli.shell_completion import groups
 from rivven_cli.shell_completion import topics as topics_known
 from rivven_cli.unit_options import Instant, print_parsed_time
 from rivven_shared.effects.effect import format_count
-from rivven_shared.effects.offsets import OffsetMove, describe_reset
+from rivven_shared.effects.jobs import AffectedJobs, JobPreview, JobQuery
+from rivven_shared.effects.offsets import OffsetMove, describe_reset, find_moved_jobs
 
 if TYPE_CHECKING:
     from rivven_client.connection import Connection
@@ -138,18 +139,20 @@ def reset_offsets(
     offsets = {(move.topic, move.partition): move.target for move in moves}
     if check_reset(connection, name, offsets, share=share) is None:
         warn(f"warning: there is no group {name} yet; setting its offsets creates it")
+    jobs = _preview_jobs(connection, name, moves) if is_share else {}
+    counts = {move: find_moved_jobs(name, move, jobs) for move in moves}
     is_asked = will_ask(yes) and not dry_run
     if is_asked:
         with redirect_stdout(sys.stderr):  # The question goes there too.
-            _show_moves(moves, "table")
-    warn_of_effects(describe_reset(name, moves))
+            _show_moves(moves, "table", counts)
+    warn_of_effects(describe_reset(name, moves, jobs))
     if not dry_run:
         confirm(f"Set {format_count(len(moves), 'offset')} of group {name}?", yes)
         (set_start_offsets if share or is_share else commit_offsets)(connection, name, offsets)
     if is_asked and output == "table" and sys.stdout.isatty():
         click.echo(f"{format_count(len(moves), 'offset')} set")
     else:
-        _show_moves(moves, output)
+        _show_moves(moves, output, counts)
 
 
 def _read_file(file: BufferedIOBase, group: str) -> Offsets:
@@ -239,6 +242,15 @@ def _plan_to_target(
     return moves
 
 
+def _preview_jobs(connection: Connection, group: str, moves: Iterable[OffsetMove]) -> dict[str, JobPreview]:
+    from rivven_client.admin.job_previews import preview_jobs
+
+    targets: dict[str, dict[int, int]] = {}
+    for move in moves:
+        targets.setdefault(move.topic, {})[move.partition] = move.target
+    return {topic: preview_jobs(connection, topic, JobQuery("reset", group, own)) for topic, own in targets.items()}
+
+
 def _show_current(group: str, chosen: Sequence[PartitionByName], current: Offsets, output: str) -> None:
     offsets = {at: current[at] for at in chosen if at in current}
     if not offsets:
@@ -248,10 +260,10 @@ def _show_current(group: str, chosen: Sequence[PartitionByName], current: Offset
     if lacking := len(chosen) - len(offsets):
         warn(f"warning: left out {format_count(lacking, 'partition')} in which the group has no offset")
     # An offset is saved as it is, even if the partition no longer has it.
-    _show_moves([OffsetMove(*at, offset, offset, offset, offset) for at, offset in offsets.items()], output)
+    _show_moves([OffsetMove(*at, offset, offset, offset, offset) for at, offset in offsets.items()], output, {})
 
 
-def _show_moves(moves: Sequence[OffsetMove], output: str) -> None:
+def _show_moves(moves: Sequence[OffsetMove], output: str, jobs: Mapping[OffsetMove, AffectedJobs | None]) -> None:
     if output == "csv":
         from rivven_cli.offsets_file import format_offsets
 
@@ -259,11 +271,19 @@ def _show_moves(moves: Sequence[OffsetMove], output: str) -> None:
         return
     rows = [
         {"topic": move.topic, "partition": move.partition, "from": move.current, "to": move.target}
+        | _format_counts(move, jobs.get(move), output)
         for move in moves
     ]
-    if output == "table":  # Programs rely on the keys of a row, and can subtract.
-        rows = [
-            row | {"skips": move.skips, "repeats": move.repeats}
-            for row, move in zip(rows, moves, strict=True)
-        ]
     show_rows(output, rows, _COLUMNS)
+
+
+def _format_counts(move: OffsetMove, jobs: AffectedJobs | None, output: str) -> dict[str, int | str | None]:
+    """Programs rely on the keys of a row, and can subtract offsets. Only a queue's row has more."""
+    if jobs is None:
+        return {"skips": move.skips, "repeats": move.repeats} if output == "table" else {}
+    if output != "table":
+        return {"lost_jobs": jobs.exact(jobs.lost), "repeated_jobs": jobs.exact(jobs.finished)}
+    counts = {"skips": jobs.lost, "repeats": jobs.finished}
+    if not jobs.incomplete:
+        return {**counts}
+    return {column: f"{count}+" if count else "unknown" for column, count in counts.items()}

@@ -32,6 +32,7 @@ from rivven_cli.unit_options import Instant, convert_setting_units, print_parsed
 from rivven_client.admin import rest
 from rivven_client.failures import ClientFailed, FailureKind
 from rivven_client.profile import ProfileError
+from rivven_shared.effects.jobs import concerns_jobs, total_jobs
 from rivven_shared.effects.retention import describe_creation
 
 _OF_ONE_TOPIC = (FailureKind.EXISTS, FailureKind.INVALID, FailureKind.DENIED)
@@ -255,7 +256,8 @@ def alter(
         with _suggesting_settings(session, name):
             tried = dry_runs.alter_topic(session.connection, name, changes, removed)
         warn_of_effects(effects)
-        show_rows(output, [asdict(change) for change in tried], ("setting", "before", "after"))
+        of_jobs = {"lost_jobs": total_jobs(effects)["lost_jobs"]} if concerns_jobs(effects) else {}
+        show_rows(output, [asdict(change) | of_jobs for change in tried], ("setting", "before", "after"))
         return
     with _suggesting_settings(session, name):
         if effects:  # Nobody is warned of a change that is then refused.
@@ -429,7 +431,7 @@ def trim(
     output: str,
 ) -> None:
     """Delete the oldest records of a topic, and show the first offset of each partition before and after."""
-    from rivven_cli.topic_effects import find_trim_effects
+    from rivven_cli.topic_effects import find_trim_effects, preview_trimmed_jobs
     from rivven_client.admin import delete_records, dry_runs
 
     if sum((offset is not None, before is not None, everything)) != 1:
@@ -442,11 +444,15 @@ def trim(
     if dry_run or will_ask(yes):
         dry_runs.trim_topic(session.connection, name)
         _require_delete_on_the_topic(session, name)
-    warn_of_effects(find_trim_effects(session.connection, name, plan))
+    jobs = preview_trimmed_jobs(session.connection, name, plan)
+    warn_of_effects(find_trim_effects(session.connection, name, plan, jobs))
     if not dry_run:
         confirm(f"Delete up to {sum(each.after - each.before for each in plan)} records of {name}?", yes)
         delete_records.trim(session.connection, name, plan)
-    show_rows(output, [asdict(each) for each in plan], ("partition", "before", "after"))
+    rows = [asdict(each) for each in plan]
+    if jobs.queues:
+        rows = [row | {"lost_jobs": jobs.count_lost(row["partition"])} for row in rows]
+    show_rows(output, rows, ("partition", "before", "after"))
 
 
 def _require_delete_on_the_topic(session: CliSession, name: str) -> None:

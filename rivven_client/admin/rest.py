@@ -163,6 +163,7 @@ get_topic: Get[answers.TopicDescription, str] = Get("/v1/topics/{topic}")
 delete_topic: Delete[answers.DeletionResult, str] = Delete("/v1/topics/{topic}")
 topic_masks: Get[answers.TopicMasks, str] = Get("/v1/topics/{topic}/masks")
 topic_tiers: Get[answers.TopicTiers, str] = Get("/v1/topics/{topic}/tiers")
+affected_jobs: Get[answers.AffectedQueues, str] = Get("/v1/topics/{topic}/affected-jobs")
 list_deleted_topics: GetAll[answers.DeletedTopic] = GetAll("/v1/deleted-topics")
 restore_topic: Post[answers.RestoredTopic, str] = Post("/v1/deleted-topics/{topic}/restore")
 purge_topic: PostMembers[answers.PurgedTopics, str, str | None] = PostMembers(

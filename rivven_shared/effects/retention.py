@@ -12,6 +12,7 @@ from dataclasses import dataclass
 from typing import Final, TypeVar
 
 from rivven_shared.effects.effect import Effect, format_count
+from rivven_shared.effects.jobs import JobQuery
 
 _Partition = TypeVar("_Partition")
 
@@ -93,6 +94,23 @@ class RetentionChange:
             found.append(self._word("risks", None, what, [_UNCLEAN]))
         return found
 
+    def plan_job_count(self, contents: Contents) -> JobQuery | None:
+        """Returns which jobs of the topic's queues the change puts at risk, or None if there are none."""
+        if not self.loses_records or contents.records == 0:
+            return None
+        if self._risks_any_record(contents) or (self.drops_bucket and contents.only_in_bucket != 0):
+            return JobQuery("trim")
+        if _AGE not in self._stricter_limits():
+            return None
+        age = _parse_number(self.new.get(_AGE))
+        return JobQuery("trim") if age is None else JobQuery("retention", retention_ms=age)
+
+    def _risks_any_record(self, contents: Contents) -> bool:
+        """Whether the change may delete records whatever their age, by compaction or for their size."""
+        if "compact" in _parse_policy(self.new.get(_POLICY)) - _parse_policy(self.old.get(_POLICY)):
+            return True
+        return self.lowers_size_limit and not self._fits_size_limit(contents)
+
     def _stricter_limits(self) -> list[str]:
         """Returns the limits that delete more than before: those that are lowered, or that begin to apply."""
         if "delete" not in _parse_policy(self.old.get(_POLICY)):
@@ -103,12 +121,10 @@ class RetentionChange:
         if contents.records is None:
             return None
         bounds: list[int | None] = []
-        if "compact" in _parse_policy(self.new.get(_POLICY)) - _parse_policy(self.old.get(_POLICY)):
+        if self._risks_any_record(contents):
             bounds.append(None)
         if _AGE in self._stricter_limits():
             bounds.append(contents.expired)
-        if self.lowers_size_limit and not self._fits_size_limit(contents):
-            bounds.append(None)
         if self.drops_bucket:
             bounds.append(contents.only_in_bucket)
         total = sum(contents.records if bound is None else bound for bound in bounds)

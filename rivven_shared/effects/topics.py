@@ -6,6 +6,7 @@ from collections.abc import Collection, Mapping
 from typing import Final
 
 from rivven_shared.effects.effect import Effect, format_count
+from rivven_shared.effects.jobs import JobPreview, describe_jobs
 from rivven_shared.listing import first_few
 
 NAMES_SHOWN: Final = 10
@@ -34,12 +35,14 @@ def describe_deletion(
 
 
 def describe_trim(
-    topic: str, deleted: Mapping[int, range], positions: Mapping[str, Mapping[int, int]]
+    topic: str, deleted: Mapping[int, range], positions: Mapping[str, Mapping[int, int]], jobs: JobPreview | None = None
 ) -> list[Effect]:
     """Returns what groups would miss if the offsets `deleted` of each partition were deleted.
 
-    `positions` has each group's next offset, in the partitions in which it has one.
+    `positions` has each group's next offset, in the partitions in which it has one. For the queues in `jobs`,
+    those counts take its place.
     """
+    jobs = jobs or JobPreview()
     unread = {
         group: sum(
             len(range(max(offset, deleted[index].start), deleted[index].stop))
@@ -47,6 +50,7 @@ def describe_trim(
             if index in deleted
         )
         for group, offsets in positions.items()
+        if group not in jobs.queues
     }
     behind = sorted((group for group in unread if unread[group]), key=lambda group: (-unread[group], group))
     found = []
@@ -58,7 +62,7 @@ def describe_trim(
             f"the topic {topic} has such records for {format_count(len(behind) - NAMES_SHOWN, 'more group')}"
         )
         found.append(Effect(topic, "skips", None, text))
-    return found
+    return found + describe_jobs(topic, jobs)
 
 
 def describe_added_partitions(

@@ -29,6 +29,7 @@ from rivven.http.relay.in_process_client import (
 )
 from rivven.http.views.consumers import Consumers, SeenMember, is_share
 from rivven.http.views.job_counts import JobCounts
+from rivven.http.views.job_previews import JobPreviews
 from rivven.http.views.job_states import JobStates
 from rivven.http.views.lag_explanation import LagExplanation
 from rivven.http.views.responses import (
@@ -48,7 +49,8 @@ from rivven.protocol import messages as m
 from rivven.protocol.api import ApiKey
 from rivven.rights.explain import Explainer
 from rivven.types import Operation, PartitionByName, ResourceType
-from rivven_shared.effects.offsets import HAS_MEMBERS, OffsetMove, describe_group_deletion, describe_reset
+from rivven_shared.effects.jobs import AffectedJobs, JobPreview, JobQuery
+from rivven_shared.effects.offsets import HAS_MEMBERS, OffsetMove, describe_group_deletion, describe_reset, find_moved_jobs
 from rivven_shared.lag import LagSum
 from rivven_shared.lag_causes import total_lag
 
@@ -68,7 +70,10 @@ class NamedGroup(Input):
 
 
 class GroupQuery(NamedGroup, SortedQuery):
+    """With `deleting`, the effects of a deletion count a queue's jobs. That reads its topics."""
+
     sort: Literal["lag"] | None = None
+    deleting: bool = False
 
 
 class PlanQuery(Input):
@@ -153,7 +158,8 @@ class GroupRoutes:
         topics = {topic async for topic, _ in iterate_with_pauses(counted)}
         lag = total_lag([lags[at] async for at in iterate_with_pauses(counted)])
         offsets = len([at async for at in iterate_with_pauses(rows) if rows[at]["committed"] is not None])
-        deletion = describe_group_deletion(name, offsets, lag, is_share=is_share(group))
+        previews = await self._preview_deletion(call, topics) if is_share(group) else {}
+        deletion = describe_group_deletion(name, offsets, lag, is_share=is_share(group), jobs=previews)
         return answer(
             **_summary(group, topics, lag),
             **position,
@@ -167,6 +173,14 @@ class GroupRoutes:
             members=[member.shown() for member in (members or [])[:MEMBERS_MAX]],
             items=[rows[at] | {"member": owner and owner.shown()} for at, owner in owners.items()],
         )
+
+    async def _preview_deletion(
+        self, call: AdminRequest[object, GroupQuery], topics: Iterable[str]
+    ) -> dict[str, JobPreview]:
+        if not call.query.deleting:
+            return dict.fromkeys(sorted(topics), JobPreview(incomplete="counting was not asked for"))
+        previews, query = JobPreviews(self._kafka, call), JobQuery("deletion", call.query.group)
+        return {topic: await previews.count(topic, query) for topic in sorted(topics)}
 
     async def _list_share_partitions(
         self, call: AdminRequest, name: str, group: Any, members: list[SeenMember]
@@ -203,8 +217,13 @@ class GroupRoutes:
         if query.to == "shift":
             partitions = [at async for at in iterate_with_pauses(partitions) if at in committed]
         moves = await kafka.plan_moves(call, partitions, query.to, query.value, committed)
-        effects = list(map(asdict, describe_reset(query.group, moves)))
-        return await json_with_items({"effects": effects}, map(_format_move, moves))
+        jobs = {}
+        if is_share(group):
+            reset = JobQuery("reset", query.group, {move.partition: move.target for move in moves})
+            jobs[query.topic] = await JobPreviews(kafka, call).count(query.topic, reset)
+        effects = list(map(asdict, describe_reset(query.group, moves, jobs)))
+        rows = (_format_move(move, find_moved_jobs(query.group, move, jobs)) for move in moves)
+        return await json_with_items({"effects": effects}, rows)
 
     async def reset(self, call: AdminRequest[NewOffsets]) -> None:
         body, kind = call.body, m.OffsetCommitRequest
@@ -247,9 +266,12 @@ async def _count_topic_readers(members: dict[str, list[SeenMember]], topic: str)
     }
 
 
-def _format_move(move: OffsetMove) -> dict[str, int | None]:
+def _format_move(move: OffsetMove, jobs: AffectedJobs | None) -> dict[str, int | None]:
     offsets = {"partition": move.partition, "from": move.current, "to": move.target}
-    return offsets | {"skips": move.skips, "repeats": move.repeats}
+    row = offsets | {"skips": move.skips, "repeats": move.repeats}
+    if jobs is None:
+        return row
+    return row | {"lost_jobs": jobs.exact(jobs.lost), "repeated_jobs": jobs.exact(jobs.finished)}
 
 
 def _sum_topics(lags: Mapping[str, LagSum]) -> int | None:

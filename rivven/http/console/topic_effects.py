@@ -24,11 +24,13 @@ from rivven.http.relay.in_process_client import Kafka
 from rivven.http.relay.topic_changes import TopicChanges
 from rivven.http.relay.topic_contents import measure_contents, read_held_offsets
 from rivven.http.views.consumers import Consumers, topics_of_members
+from rivven.http.views.job_previews import JobPreviews
 from rivven.http.views.responses import Name, answer
 from rivven.protocol import messages as m
 from rivven.protocol.api import ApiKey
 from rivven.types import Operation, ResourceType
 from rivven_shared.effects.effect import Effect
+from rivven_shared.effects.jobs import JobQuery
 from rivven_shared.effects.retention import (
     WATCHED_SETTINGS,
     RetentionChange,
@@ -79,7 +81,8 @@ class TopicPreviews:
             return _answer_effects(describe_unchecked_change(name, changes))
         change = RetentionChange(name, old, settings_after(old, changes, self._kafka.metadata.topic_defaults))
         contents = await measure_contents(self._kafka, call, self._kafka.topic(call, name), change)
-        return _answer_effects(change.effects(contents))
+        of_jobs = await JobPreviews(self._kafka, call).describe_retention(change, contents)
+        return _answer_effects(change.effects(contents) + of_jobs)
 
     async def deletion(self, call: AdminRequest) -> Raw:
         kafka, name = self._kafka, call.path["topic"]
@@ -131,7 +134,9 @@ async def preview_trim(
         }
         async for group, offsets in iterate_with_pauses((await consumers.positions(call, groups)).items(), 1)
     }
-    return describe_trim(topic.name, deleted, positions)
+    query = JobQuery("trim", offsets={index: offsets.stop for index, offsets in deleted.items()})
+    jobs = await JobPreviews(kafka, call).count(topic.name, query)
+    return describe_trim(topic.name, deleted, positions, jobs)
 
 
 def _answer_effects(effects: Iterable[Effect]) -> Raw:

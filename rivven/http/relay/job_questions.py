@@ -2,9 +2,12 @@
 
 from __future__ import annotations
 
+from typing import NamedTuple
 from uuid import UUID
 
 from rivven.cluster.questions import Question
+from rivven.groups.share.open_jobs import OpenJobs
+from rivven_shared.effects.jobs import AffectedJobs, QueueChange
 
 
 class CountJobs(Question[list[tuple[object, ...] | None]], tag="jobs"):
@@ -40,6 +43,40 @@ class ListHeldLetters(Question[list[tuple[int, int, list[int]]]], tag="held-lett
 
     group_id: str
     topic_id: UUID
+
+
+class ListOpenJobs(Question[dict[int, OpenJobs]], tag="open-jobs"):
+    """Asks a queue's coordinator for its unfinished jobs in some partitions, for the preview of a change."""
+
+    known_from = "0.8.0"
+
+    group_id: str
+    topic_id: UUID
+    bounds: dict[int, tuple[int, int]]
+    """The log start offset and the cut of each partition."""
+    now_ms: int
+
+
+class CountedInLog(NamedTuple):
+    counts: AffectedJobs
+    records_left: int
+    bytes_left: int
+
+
+class CountJobsInLog(Question[CountedInLog], tag="jobs-in-log"):
+    """Has a partition's leader complete the coordinator's counts. It stops when nothing is left to spend."""
+
+    known_from = "0.8.0"
+
+    topic_id: UUID
+    index: int
+    change: QueueChange
+    retention_ms: int
+    open_jobs: OpenJobs
+    committed_only: bool
+    now_ms: int
+    records_left: int
+    bytes_left: int
 
 
 class HoldLetters(Question[None], tag="hold-letters"):

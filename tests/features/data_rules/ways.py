@@ -135,6 +135,7 @@ NO_WAYS = {
         " GET /v1/topics/{topic}, PATCH /v1/topics/{topic}, DELETE /v1/topics/{topic},"
         " PUT /v1/groups/{id}/start-offsets, GET /v1/topics/{topic}/erasure,"
         " GET /v1/groups/{id}/held-letters/{topic}, PUT /v1/groups/{id}/held-letters/{topic},"
+        " GET /v1/topics/{topic}/affected-jobs,"
         " GET /console/api/groups, GET /console/api/group/plan, PUT /console/api/group/offsets"
     ),
 }

@@ -99,6 +99,7 @@ class _BrokerSettingsRoute:
     async def _find_effects(self, call: AdminRequest, changes: Mapping[str, str | None]) -> list[Effect]:
         """Names the first topics that the caller may describe. Others, such as tenants', are only counted."""
         from rivven.http.relay.topic_contents import measure_contents
+        from rivven.http.views.job_previews import JobPreviews
 
         metadata, kafka = self._metadata, self._kafka()
         dynamic = metadata.image.broker_configs
@@ -110,9 +111,10 @@ class _BrokerSettingsRoute:
             return []
         visible = {topic.name: topic for topic in await kafka.visible_topics(call)}
         named = sorted((each for each in affected if each.topic in visible), key=lambda each: each.topic)
-        effects = []
+        effects, jobs = [], JobPreviews(kafka, call)
         for change in named[:NAMES_SHOWN]:
-            effects += change.effects(await measure_contents(kafka, call, visible[change.topic], change))
+            contents = await measure_contents(kafka, call, visible[change.topic], change)
+            effects += change.effects(contents) + await jobs.describe_retention(change, contents)
         return effects + describe_further_topics(len(affected) - len(named[:NAMES_SHOWN]))
 
 

@@ -59,7 +59,7 @@ LEFT_OUT = {
         "left",
     ),
     *("listener", "mechanism", "owner", "pattern", "reason", "remove_groups", "scope", "since", "text"),
-    *("creator", "token_id"),
+    *("creator", "token_id", "retention_ms"),
 }
 """Optional fields that name nothing outside the realm that answers."""
 
@@ -113,6 +113,7 @@ CASES = {
         "held": [0],
     },
     "GET /v1/groups/{id}/held-letters/{topic}": {"id": "{name}-share"},
+    "GET /v1/topics/{topic}/affected-jobs": {"change": "reset", "group": "{name}-share", "offsets": "0:0"},
     "GET /v1/topics/{topic}/erasure": {},
     "GET /v1/topics": {},
     "POST /v1/topics": {"name": "{name}-made", "partitions": 1, "settings": {"retention.ms": "7d"}},
@@ -298,7 +299,7 @@ CASES = {
     "POST /console/api/subject/versions": _DRAFT,
     "GET /console/api/partitions": {"sort": "messages"},
     "GET /console/api/groups": {"sort": "lag"},
-    "GET /console/api/group": {"sort": "lag"},
+    "GET /console/api/group": {"sort": "lag", "deleting": True},
     "GET /console/api/group/plan": {"to": "earliest"},
     "PUT /console/api/group/offsets": {"offsets": {"0": 0}},
     "GET /console/api/group/letters": {"group": "{name}-share"},

@@ -35,7 +35,9 @@ async function reset(group) {
   if (group.state !== "Empty") return show("Reset offsets", h("p", {}, "The group has members. Stop its consumers first."));
   const plan = await askForPlan(group);
   if (!plan) return false;
-  const effect = ({ skips, repeats }) => (repeats ? `reads ${count(repeats)} again` : skips ? `skips ${count(skips)}` : UNKNOWN);
+  const onRecords = ({ skips, repeats }) => (repeats ? `reads ${count(repeats)} again` : skips ? `skips ${count(skips)}` : UNKNOWN);
+  const onJobs = ({ lost_jobs, repeated_jobs }) => (lost_jobs === null ? "not fully counted" : `runs ${count(repeated_jobs)} again, loses ${count(lost_jobs)}`);
+  const effect = (row) => ("lost_jobs" in row ? onJobs(row) : onRecords(row));
   const preview = list(async (part) => slice(plan.items, part), [
     ["Partition", (row) => row.partition],
     ["From", (row) => count(row.from), "number"],
@@ -50,8 +52,9 @@ async function reset(group) {
   }, "danger");
 }
 
-function remove({ name, state, deletion_effects }) {
+async function remove({ name, state }) {
   if (state !== "Empty") return show("Delete group", h("p", {}, "The group has members. Stop its consumers first."));
+  const { deletion_effects } = await get("/group", { group: name, deleting: true });
   const effects = effectList(deletion_effects) ?? h("p", {}, "It has no offsets in the topics that you may see.");
   return ask(`Delete ${name}?`, effects, "Delete", () => send("DELETE", "/group", { group: name }).then(() => (location.hash = href("groups"))), "danger");
 }
