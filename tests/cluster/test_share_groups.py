@@ -4,9 +4,11 @@ import pytest
 
 from rivven.protocol import messages as m
 from tests.cluster.served import coordinator, in_racks, write
-from tests.conformance.client import fresh
+from tests.conformance.client import batch, fresh
 from tests.conformance.sharing import ACCEPT, RELEASE, Sharer, ask, configure
 from tests.conformance.transactional import worst
+from tests.shipped.tenants import api_of
+from tests.shipped.waiting import until
 
 pytestmark = [pytest.mark.cluster, pytest.mark.slow, pytest.mark.timeout(300)]
 
@@ -58,3 +60,26 @@ def test_share_group_acknowledgements_locks_and_delivery_counts_survive_a_failov
         with cluster.client(cluster.partitions(name, third)[0].leader_id) as client:
             two.connect(client)
             assert (two.wait(), two.acknowledge((0, 0, ACCEPT)), two.fetch()) == ([(b"a", 2)], 0, [])
+
+
+def test_preview_counts_a_queues_jobs_on_other_nodes_and_marks_those_of_a_dead_one(tmp_path):
+    with in_racks(tmp_path) as cluster:
+        own = coordinator(cluster, name := fresh())
+        leader, third = {1, 2, 3} - {own}
+        cluster.create_topic(name=name, replicas=[(leader,), (third,)])
+        with cluster.client(own) as home, cluster.client(leader) as client, cluster.client(third) as other:
+            assert configure(client, name, auto_offset_reset="earliest", jobs_enable="true") == 0
+            until(lambda: other.produce(name, batch(b"x", b"y"), partition=1).error_code == 0)
+            write(cluster, name, b"a", b"b", b"c")
+            member = Sharer(home, name)
+            member.connect(client)
+            assert len(member.wait()) == 3 and member.acknowledge((0, 2, RELEASE, ACCEPT, ACCEPT)) == 0
+
+        def preview(node):
+            query = {"change": "reset", "group": name, "offsets": "0:1,1:2"}
+            rows = api_of(cluster[node]).get(f"/v1/topics/{name}/affected-jobs", query)["partitions"]
+            return [(row["finished"], row["retrying"], row["waiting"], row["incomplete"]) for row in rows]
+
+        until(lambda: preview(third) == [(2, 1, 0, ""), (0, 0, 2, "")])
+        cluster[third].kill()
+        until(lambda: preview(own) == [(2, 1, 0, ""), (0, 0, 0, "a node does not answer")])
