@@ -180,7 +180,9 @@ def preview_trimmed_jobs(connection: Connection, name: str, plan: Sequence[Trim]
     return preview_jobs(connection, name, JobQuery("trim", offsets=cuts)) if cuts else JobPreview()
 
 
-def find_trim_effects(connection: Connection, name: str, plan: Sequence[Trim], jobs: JobPreview) -> list[Effect]:
+def find_trim_effects(
+    connection: Connection, name: str, plan: Sequence[Trim], jobs: JobPreview
+) -> list[Effect]:
     """Returns what the groups that the user may describe would miss."""
     deleted = {each.partition: range(each.before, each.after) for each in plan if each.after > each.before}
     if not deleted:

@@ -27,6 +27,23 @@ class Affected(TypedDict):
     names: NotRequired[list[str]]
 
 
+class AffectedJobsRow(TypedDict):
+    group: str
+    partition: int
+    finished: int
+    waiting: int
+    delayed: int
+    retrying: int
+    running: int
+    outlasting: int
+    incomplete: str
+
+
+class AffectedQueues(TypedDict):
+    partitions: list[AffectedJobsRow]
+    incomplete: str
+
+
 class AllowedActions(TypedDict):
     actions: list[str]
     resource: str

@@ -766,7 +766,9 @@ async def read_for_counting(
 
     No mask applies, so the caller must give out nothing but counts. Raises RivvenError.
     """
-    buffers, size, aborted = await _read_tiers(partition, offset, bytes_max, committed_only, True, False, True)
+    buffers, size, aborted = await _read_tiers(
+        partition, offset, bytes_max, committed_only, True, False, True
+    )
     batches = b"".join(buffers)
     return empty_aborted_batches(aborted, batches) if aborted else batches, size
 

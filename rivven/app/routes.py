@@ -58,8 +58,8 @@ from rivven.http.admin.cluster import (
     trust_clock_route,
 )
 from rivven.http.admin.keys import cluster_secret, encryption_keys, secret_rotation, shared_secrets
-from rivven.http.admin.messaging import affected_jobs
 from rivven.http.admin.messaging import (
+    affected_jobs,
     deleted_topics,
     groups,
     ownership_labels,

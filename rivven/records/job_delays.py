@@ -118,7 +118,11 @@ def _due_ms(body: bytes, span: RecordSpan) -> int:
 
 
 def _is_too_late(header: BatchHeader, span: RecordSpan, due_ms: int, now_ms: int, retention_ms: int) -> bool:
-    """Judges by the record's timestamp, as retention does, even if its sender's clock is ahead."""
-    stated = header.max_timestamp if header.log_append_time else header.base_timestamp + span.timestamp_delta
     allowed_ms = allowance_ms(retention_ms, log_append_time=header.log_append_time)
-    return outlasts_retention(due_ms - allowed_ms, stated if stated >= 0 else now_ms, retention_ms)
+    return outlasts_retention(due_ms - allowed_ms, _timestamp_ms(header, span, now_ms), retention_ms)
+
+
+def _timestamp_ms(header: BatchHeader, span: RecordSpan, now_ms: int) -> int:
+    """The record's timestamp, by which retention judges it even if its sender's clock is ahead."""
+    stated = header.max_timestamp if header.log_append_time else header.base_timestamp + span.timestamp_delta
+    return stated if stated >= 0 else now_ms

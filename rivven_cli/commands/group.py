@@ -335,7 +335,9 @@ def _describe_deletion(session: CliSession, info: GroupInfo) -> list[Effect]:
     offsets, lag = len(_committed_offsets(info)), total_lag([each.lag for each in info.offsets])
     is_share = info.kind == "share"
     topics = sorted({each.topic for each in info.offsets}) if is_share else []
-    jobs = {topic: preview_jobs(session.connection, topic, JobQuery("deletion", info.group)) for topic in topics}
+    jobs = {
+        topic: preview_jobs(session.connection, topic, JobQuery("deletion", info.group)) for topic in topics
+    }
     return describe_group_deletion(info.group, offsets, lag, is_share=is_share, jobs=jobs)
 
 

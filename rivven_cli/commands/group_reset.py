@@ -248,7 +248,10 @@ def _preview_jobs(connection: Connection, group: str, moves: Iterable[OffsetMove
     targets: dict[str, dict[int, int]] = {}
     for move in moves:
         targets.setdefault(move.topic, {})[move.partition] = move.target
-    return {topic: preview_jobs(connection, topic, JobQuery("reset", group, own)) for topic, own in targets.items()}
+    return {
+        topic: preview_jobs(connection, topic, JobQuery("reset", group, own))
+        for topic, own in targets.items()
+    }
 
 
 def _show_current(group: str, chosen: Sequence[PartitionByName], current: Offsets, output: str) -> None:
@@ -260,10 +263,14 @@ def _show_current(group: str, chosen: Sequence[PartitionByName], current: Offset
     if lacking := len(chosen) - len(offsets):
         warn(f"warning: left out {format_count(lacking, 'partition')} in which the group has no offset")
     # An offset is saved as it is, even if the partition no longer has it.
-    _show_moves([OffsetMove(*at, offset, offset, offset, offset) for at, offset in offsets.items()], output, {})
+    _show_moves(
+        [OffsetMove(*at, offset, offset, offset, offset) for at, offset in offsets.items()], output, {}
+    )
 
 
-def _show_moves(moves: Sequence[OffsetMove], output: str, jobs: Mapping[OffsetMove, AffectedJobs | None]) -> None:
+def _show_moves(
+    moves: Sequence[OffsetMove], output: str, jobs: Mapping[OffsetMove, AffectedJobs | None]
+) -> None:
     if output == "csv":
         from rivven_cli.offsets_file import format_offsets
 

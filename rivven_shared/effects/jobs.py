@@ -85,7 +85,7 @@ class JobQuery:
 
 
 def describe_jobs(topic: str, preview: JobPreview, *, is_certain: bool = True) -> list[Effect]:
-    """Returns the effects on a topic's queues. Without `is_certain`, the loss depends on what happens next."""
+    """Returns the effects on a topic's queues. Without `is_certain`, the loss is only the worst case."""
     found = [
         effect
         for group, partitions in sorted(preview.queues.items())
@@ -97,7 +97,9 @@ def describe_jobs(topic: str, preview: JobPreview, *, is_certain: bool = True) -
     return found
 
 
-def _describe_queue(group: str, topic: str, parts: Sequence[AffectedJobs], is_certain: bool) -> Iterator[Effect]:
+def _describe_queue(
+    group: str, topic: str, parts: Sequence[AffectedJobs], is_certain: bool
+) -> Iterator[Effect]:
     reasons = sorted({part.incomplete for part in parts if part.incomplete})
     at_least = "at least " if reasons else ""
     if finished := sum(part.finished for part in parts):
@@ -108,7 +110,9 @@ def _describe_queue(group: str, topic: str, parts: Sequence[AffectedJobs], is_ce
         states = ", ".join(f"{count:,} {words}" for words, count in counts.items() if count)
         # A job that is running may still succeed.
         verb = "loses" if is_certain and not counts["running"] else "may lose"
-        text = f"the queue {group} {verb} {at_least}{format_count(lost, 'unfinished job')} of {topic}: {states}"
+        text = (
+            f"the queue {group} {verb} {at_least}{format_count(lost, 'unfinished job')} of {topic}: {states}"
+        )
         yield Effect(group, _LOSES, None if reasons else lost, text)
     if reasons:
         text = f"the effect on the queue {group} is not fully counted in {topic}: {'; '.join(reasons)}"

@@ -76,7 +76,9 @@ def find_moved_jobs(group: str, move: OffsetMove, jobs: Mapping[str, JobPreview]
     return AffectedJobs(incomplete=preview.incomplete) if preview.incomplete else None
 
 
-def describe_reset(group: str, moves: Iterable[OffsetMove], jobs: Mapping[str, JobPreview] = {}) -> list[Effect]:
+def describe_reset(
+    group: str, moves: Iterable[OffsetMove], jobs: Mapping[str, JobPreview] = {}
+) -> list[Effect]:
     """Returns what a reset makes the group skip or read again in each topic, and where it misses its aim.
 
     `jobs` has a preview for each topic of a share group.
@@ -117,7 +119,9 @@ def _name_partitions(moves: Sequence[OffsetMove]) -> str:
     return first_few(names, _NAMED_PARTITIONS, total=len(moves))
 
 
-def describe_group_deletion(group: str, offsets: int, lag: int | None, *, is_share: bool, jobs: Mapping[str, JobPreview] = {}) -> list[Effect]:
+def describe_group_deletion(
+    group: str, offsets: int, lag: int | None, *, is_share: bool, jobs: Mapping[str, JobPreview] = {}
+) -> list[Effect]:
     """Returns what a group with this many offsets loses when it is deleted. `lag` is None if unknown.
 
     `jobs` has a preview for each topic of a share group.

@@ -35,7 +35,10 @@ def describe_deletion(
 
 
 def describe_trim(
-    topic: str, deleted: Mapping[int, range], positions: Mapping[str, Mapping[int, int]], jobs: JobPreview | None = None
+    topic: str,
+    deleted: Mapping[int, range],
+    positions: Mapping[str, Mapping[int, int]],
+    jobs: JobPreview | None = None,
 ) -> list[Effect]:
     """Returns what groups would miss if the offsets `deleted` of each partition were deleted.
 

@@ -5,7 +5,6 @@ import pytest
 from rivven.http.views.job_previews import COUNTED_RECORDS
 from rivven.records.compression import ZSTD
 from rivven.types import Operation, ResourceType
-from rivven_client import sync
 from rivven_client.failures import ClientFailed
 from tests.cli.in_process import Terminal, quick_broker, run_command
 from tests.conformance.client import Client, fresh, now_ms
@@ -14,6 +13,8 @@ from tests.conformance.transactional import Transactional
 from tests.conformance.web import web_of
 from tests.console.visitor import Visitor
 from tests.features.dead_letters.test_waiting_jobs import HOUR_MS, put
+from tests.shipped.broker import ShippedBroker
+from tests.shipped.earlier import RELEASED, program_of
 from tests.shipped.tenants import api_of, make_tenant
 from tests.shipped.waiting import until
 from tests.shipped.workers import login_of, working
@@ -160,21 +161,35 @@ def test_hidden_queue_is_not_counted_and_the_preview_says_so(wire, rivven, name)
 def test_without_the_admin_api_the_preview_says_that_jobs_are_not_counted(broker, wire, name, tmp_path):
     finish_behind_a_delayed_job(wire, name)
     login = broker.connection().librdkafka_file(tmp_path / "login.properties")
-    line = f"--command-config {login} --timeout 120 topic alter {name} --set retention.ms=1h --dry-run -o json"
+    line = (
+        f"--command-config {login} --timeout 120 topic alter {name} --set retention.ms=1h --dry-run -o json"
+    )
     told = run_command(line.split())
     assert "is not fully known" in told.err and '"lost_jobs": null' in told.out
+
+
+def test_released_broker_cannot_count_jobs_and_the_preview_says_so(tmp_path):
+    broker = ShippedBroker(tmp_path / "broker", settings={"offsets.topic.num.partitions": 1})
+    broker.program = program_of(RELEASED, tmp_path)
+    with broker, Client(broker.connection()) as wire:
+        rivven = Terminal(broker)
+        rivven("queue create mails")
+        finish_behind_a_delayed_job(wire, "mails")
+        assert rivven("group reset-offsets mails --shift-by 1 --dry-run").out.split()[-2:] == ["unknown"] * 2
+        for line in "group delete mails", "topic trim mails --all", "topic alter mails --set retention.ms=1h":
+            assert "counting needs a broker of 0.8.0" in rivven(f"{line} --dry-run").err
 
 
 def test_tenant_gets_the_counts_of_its_own_queue_only(broker, wire, name):
     finish_behind_a_delayed_job(wire, name)
     tenant = make_tenant(broker, "acme")
-    with sync.Admin(**tenant.connection().sdk(), admin_url=broker.admin_url()) as admin:
-        admin.create_queue(name)
-        with Client(tenant.connection()) as theirs:
-            theirs.produced(name, b"a", b"b")
-        answer = admin.api.get(f"/v1/topics/{name}/affected-jobs")
-    assert [(row["group"], row["waiting"], row["delayed"]) for row in answer["partitions"]] == [(name, 2, 0)]
-    assert not answer["incomplete"]
+    theirs = Terminal(broker, tenant.account())
+    theirs(f"queue create {name}")
+    with Client(tenant.connection()) as client:
+        client.produced(name, b"a", b"b")
+    said = theirs(f"topic trim {name} --all --dry-run").err
+    assert said.endswith(f"warning: the queue {name} loses 2 unfinished jobs of {name}: 2 waiting\n")
+    assert said.count("warning") == 1
 
 
 @pytest.mark.parametrize(
@@ -188,5 +203,5 @@ def test_tenant_gets_the_counts_of_its_own_queue_only(broker, wire, name):
     ],
 )
 def test_route_refuses_a_change_whose_fields_do_not_fit(broker, wire, query):
-    with pytest.raises(ClientFailed, match="take|offsets"):
+    with pytest.raises(ClientFailed, match=r"take|offsets"):
         api_of(broker).get(f"/v1/topics/{wire.create_topic()}/affected-jobs", query)

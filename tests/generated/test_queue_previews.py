@@ -66,7 +66,8 @@ class QueueHistory(Scenario):
         return self.api.get(f"/v1/groups/{self.name}")["jobs"]
 
     def end_of(self, partition):
-        return self.wire.list_offset(self.name, -1, partition=partition).offset
+        offsets = self.api.get(f"/v1/groups/{self.name}")["offsets"]
+        return next(row["end"] for row in offsets if row["partition"] == partition)
 
     @step(5)
     def send(self):
@@ -142,7 +143,9 @@ class QueueHistory(Scenario):
     @step()
     def shorten_retention(self):
         doomed = {value for value in self.set_aside if self.jobs[value].delay_ms > 2 * SHORT_MS}
-        refused = {value for value in self.delayed() - self.set_aside if self.jobs[value].delay_ms > SHORT_MS + 1}
+        refused = {
+            value for value in self.delayed() - self.set_aside if self.jobs[value].delay_ms > SHORT_MS + 1
+        }
         [told] = self.change(f"topic alter {self.name} --set retention.ms={SHORT_MS}")
         told["lost_jobs"] = told.get("lost_jobs", 0) - len(doomed)
         self.compare(told, {self.jobs[value] for value in refused}.__contains__, [])

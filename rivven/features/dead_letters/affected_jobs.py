@@ -7,7 +7,7 @@
 | finished                           | the log below that end, without those that the coordinator lists  |
 
 Only the log tells jobs from transaction markers, aborted records and gaps. Nothing but counts leaves the
-leader, so no mask applies. The queue may work meanwhile, and the counts are those of the coordinator's answer.
+leader, so no mask applies. The queue may work meanwhile: the coordinator's answer sets the moment.
 """
 
 from __future__ import annotations

@@ -9,7 +9,14 @@ from rivven.api.request_context import RequestContext
 from rivven.app.services import Services, Stage
 from rivven.cluster.metadata.group_configs import AlterGroupConfigs, GroupConfigs
 from rivven.core.tasks import Tasks
-from rivven.http.relay.job_questions import CountedInLog, CountJobs, CountJobsInLog, HoldLetters, ListHeldLetters, ListOpenJobs
+from rivven.http.relay.job_questions import (
+    CountedInLog,
+    CountJobs,
+    CountJobsInLog,
+    HoldLetters,
+    ListHeldLetters,
+    ListOpenJobs,
+)
 
 if TYPE_CHECKING:
     from rivven.features.dead_letters.service import DeadLetterService

@@ -50,7 +50,13 @@ from rivven.protocol.api import ApiKey
 from rivven.rights.explain import Explainer
 from rivven.types import Operation, PartitionByName, ResourceType
 from rivven_shared.effects.jobs import AffectedJobs, JobPreview, JobQuery
-from rivven_shared.effects.offsets import HAS_MEMBERS, OffsetMove, describe_group_deletion, describe_reset, find_moved_jobs
+from rivven_shared.effects.offsets import (
+    HAS_MEMBERS,
+    OffsetMove,
+    describe_group_deletion,
+    describe_reset,
+    find_moved_jobs,
+)
 from rivven_shared.lag import LagSum
 from rivven_shared.lag_causes import total_lag
 

@@ -71,7 +71,9 @@ class JobPreviews:
             groups, incomplete = await self._find_named_queue(query.group)
         else:
             groups, incomplete = await self._find_queues_of(topic)
-        return JobPreview({group: await self._count_queue(group, topic, query) for group in groups}, incomplete)
+        return JobPreview(
+            {group: await self._count_queue(group, topic, query) for group in groups}, incomplete
+        )
 
     async def _find_named_queue(self, group: str) -> tuple[list[str], str]:
         stored = self._call.stored(group)
@@ -102,7 +104,9 @@ class JobPreviews:
         if not visible:
             return [], "; ".join(reasons)
         listed, is_partial = await self._consumers.list_on_all_nodes(call)
-        queues = [name async for name in iterate_with_pauses(map(call.local, visible)) if is_share(listed.get(name))]
+        queues = [
+            name async for name in iterate_with_pauses(map(call.local, visible)) if is_share(listed.get(name))
+        ]
         positions = await self._consumers.start_offsets(call, queues)
         if is_partial or len(positions) < len(queues):
             reasons.append(_SILENT)
@@ -115,7 +119,9 @@ class JobPreviews:
 
     async def _count_queue(self, group: str, topic: Topic, query: JobQuery) -> dict[int, AffectedJobs]:
         call = self._call
-        indexes = [index for index in range(topic.partitions) if query.offsets is None or index in query.offsets]
+        indexes = [
+            index for index in range(topic.partitions) if query.offsets is None or index in query.offsets
+        ]
         bounds = await self._find_bounds(group, topic, query, indexes)
         question = ListOpenJobs(call.stored(group), topic.topic_id, bounds, call.now_ms)
         try:

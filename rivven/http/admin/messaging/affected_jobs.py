@@ -1,4 +1,4 @@
-"""The route that counts the jobs which a change would lose or repeat. The change itself is a Kafka request."""
+"""The route that counts the jobs which a change would lose or repeat. It changes nothing."""
 
 from __future__ import annotations
 
