@@ -111,6 +111,13 @@ def test_shorter_retention_names_the_delayed_jobs_that_it_then_removes(broker, w
     until(lambda: api_of(broker).get(f"/v1/groups/{name}")["jobs"]["lost"] == 5)
 
 
+def test_shorter_retention_counts_old_waiting_jobs_but_not_those_that_it_waits_for(wire, rivven, name):
+    ages_ms = 3 * HOUR_MS, 3 * HOUR_MS // 2, 0
+    wire.produced(name, b"old", b"held", b"new", timestamps=[now_ms() - age for age in ages_ms])
+    said = rivven(f"topic alter {name} --set retention.ms=1h --dry-run").err
+    assert f"may lose 1 unfinished job of {name}: 1 waiting" in said
+
+
 def test_trim_counts_unfinished_jobs_by_their_state(broker, wire, rivven, name):
     put(wire, name, (b"fails", None))
     with working(name, lambda job: 1 / 0, retry_after_s=3600, **login_of(broker)):

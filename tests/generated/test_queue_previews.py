@@ -30,7 +30,7 @@ from tests.shipped.waiting import until
 
 pytestmark = pytest.mark.slow
 
-SEEDS = seeds(1)
+SEEDS = seeds(2)
 STEPS = 30
 PARTITIONS = (0, 1)
 HOUR_MS = 3_600_000
