@@ -136,8 +136,8 @@ SERIES = [
     (
         "generated/test_queue_previews.py",
         "groups/share features/dead_letters http/views rivven_shared/",
-        3,
-        100,
+        30,
+        300,
     ),
     ("generated/test_keys.py", "keys app rivven_keys/", 1, 40),
     ("generated/backup/test_backup.py", "features/tiered_storage remote keys groups transactions", 1, 60),
