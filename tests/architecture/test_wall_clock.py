@@ -60,6 +60,8 @@ JUDGE_BY_THE_DATE = {
         transactions.markers""",
     "announce ends, which are dates": """
         app.credential_expiry core.credential_expiries http.admin.cluster.credential_expiries""",
+    "count jobs for a preview, and change nothing": """
+        features.dead_letters.affected_jobs groups.share.open_jobs http.views.job_previews""",
     "pauses between early counts; too early does no harm": "audit.decision_counts",
     "date counts, estimate growth, or repeat a look or a warning; too early does no harm": """
         app.audit.audit_retention audit.flood_guard audit.repeated_change_counts audit.disk_space

@@ -12,7 +12,7 @@ from tests.conformance.sharing import ACCEPT, RELEASE, Sharer
 from tests.conformance.transactional import Transactional
 from tests.conformance.web import web_of
 from tests.console.visitor import Visitor
-from tests.features.dead_letters.test_waiting_jobs import HOUR_MS, put
+from tests.features.dead_letters.queues import put
 from tests.shipped.broker import ShippedBroker
 from tests.shipped.earlier import RELEASED, program_of
 from tests.shipped.tenants import api_of, make_tenant
@@ -20,6 +20,8 @@ from tests.shipped.waiting import until
 from tests.shipped.workers import login_of, working
 
 pytestmark = pytest.mark.slow
+
+HOUR_MS = 3_600_000
 
 
 @pytest.fixture(scope="module")

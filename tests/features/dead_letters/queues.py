@@ -3,7 +3,10 @@
 import json
 
 from rivven.protocol import messages as m
-from tests.conformance.client import read_all
+from rivven.records.batch import build_batch
+from rivven.records.record import Record
+from rivven_shared.job_delays import NOT_BEFORE_HEADER
+from tests.conformance.client import now_ms, read_all
 from tests.conformance.sharing import REJECT, TAKES_LETTERS, Sharer, send_dead_letters
 from tests.conformance.transactional import settled, worst
 from tests.shipped.waiting import until
@@ -17,6 +20,15 @@ def queue(client, *values, copy="true", target=TAKES_LETTERS, **source):
     assert send_dead_letters(client, name, f"dlq.{name}", copy) == 0
     client.produced(name, *values)
     return name
+
+
+def put(wire, name, *jobs, codec=0):
+    """A job is a value and its time, or None."""
+    records = [
+        Record(at, now_ms(), None, value, [] if due is None else [(NOT_BEFORE_HEADER, str(due).encode())])
+        for at, (value, due) in enumerate(jobs)
+    ]
+    assert wire.produce(name, bytes(build_batch(records, codec=codec))).error_code == 0
 
 
 def reject_all(client, name):

@@ -8,16 +8,14 @@ from datetime import timedelta
 import pytest
 
 from rivven.protocol import messages as m
-from rivven.records.batch import build_batch
 from rivven.records.compression import ZSTD
-from rivven.records.record import Record
 from rivven_client import Producer, Refused, sync
 from rivven_client.failures import WrongArgument
 from rivven_shared.job_delays import NOT_BEFORE_HEADER
 from tests.cli.in_process import Terminal
 from tests.conformance.client import Client
 from tests.conformance.sharing import ACCEPT, REJECT, Sharer, ask, configure, reset
-from tests.features.dead_letters.queues import letters, queue
+from tests.features.dead_letters.queues import letters, put, queue
 from tests.health.stage import findings_of
 from tests.shipped.broker import ShippedBroker
 from tests.shipped.tenants import make_tenant
@@ -53,15 +51,6 @@ def job_queue(wire, **source):
     member = Sharer(wire, name)
     assert (member.wait(), member.acknowledge((0, 0, ACCEPT))) == ([(b"first", 1)], 0)
     return name, member
-
-
-def put(wire, name, *jobs, codec=0):
-    """A job is a value and its time, or None."""
-    records = [
-        Record(at, now_ms(), None, value, [] if due is None else [(NOT_BEFORE_HEADER, str(due).encode())])
-        for at, (value, due) in enumerate(jobs)
-    ]
-    assert wire.produce(name, bytes(build_batch(records, codec=codec))).error_code == 0
 
 
 @pytest.mark.parametrize("codec", [0, ZSTD])
