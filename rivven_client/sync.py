@@ -403,8 +403,8 @@ class Consumer(Generic[Value]):
         self._reading.close(quietly=error is not None)
 
     def __iter__(self) -> Iterator[Record[Value]]:
-        loop = self._reading.reader.watch_loop()
-        return self if loop is None else BlockingItems(self._reading, self._buffer.take, loop)
+        # Never `self`: a generator that is dropped in `yield from` calls `close` on its iterator.
+        return BlockingItems(self._reading, self._buffer.take, self._reading.reader.watch_loop())
 
     def __next__(self) -> Record[Value]:
         while (record := self._buffer.take()) is None:

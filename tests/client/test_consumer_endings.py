@@ -79,6 +79,29 @@ def test_bad_value_that_has_ended_the_loop_comes_again_although_it_was_caught(or
     assert orders.committed() == 10
 
 
+def records_of(consumer):
+    yield from consumer
+
+
+@pytest.mark.parametrize("commit", ["on_next", "processed", "manual"])
+def test_dropped_generator_leaves_its_consumer_open(orders, commit):
+    with orders.consumer(commit=commit) as consumer:
+        assert next(records_of(consumer)).offset == 0
+        assert [record.offset for record in islice(records_of(consumer), 2)] == [1, 2]
+        consumer.commit()
+    assert orders.committed() == 3
+
+
+def test_generator_that_an_exception_drops_commits_nothing_in_hand(orders):
+    def work(record):
+        if record.offset == 3:
+            raise OSError
+
+    with pytest.raises(OSError), orders.consumer() as consumer:
+        list(map(work, records_of(consumer)))
+    assert orders.committed() == 3
+
+
 async def test_batches_go_on_after_a_time_out(orders):
     async with Consumer(orders.name, start="latest", **orders.login) as consumer:
         async with aclosing(consumer.batches()) as batches:
