@@ -55,6 +55,7 @@ class Service(Scenario):
         self.commit = commit
         # The driver's seed is shared by all kinds of service, which should not all get the same shapes.
         self.shapes = Random(f"{type(self).__name__} {seed}")
+        self.exits = Random(f"exits of {type(self).__name__} {seed}")
         self.settings = QUICK | self.shapes.choice(PROTOCOLS)
         self.source = self.group = site.cluster.create_topic(PARTITIONS)
         self.login = site.cluster.connection().librdkafka(reconnect_backoff_max_ms=300)
@@ -81,20 +82,20 @@ class Service(Scenario):
     def shape(self):
         choose = self.shapes.choice
         closing = choose(["with", "finally", "except, finally"] * 4 + ["never"])
-        goes_on = closing in ("with", "finally") and choose([True, False])
-        gives_up = not goes_on and choose([None, "break", "return"])
-        # Outside a `for` statement, the default cannot learn of an exception that was caught.
-        needs_for = self.commit == "processed" and (gives_up or closing == "except, finally")
-        return {
+        shape = {
             "blocking": choose([True, False]),
             "batch": choose([0, 7, 500]),
             "closing": closing,
-            "goes_on": goes_on,
-            "gives_up": gives_up,
+            "goes_on": closing in ("with", "finally") and choose([True, False]),
             "on_sigterm": choose(["exit", "flag", "close"]),
-            "patience_s": None if needs_for else choose([None, 0.01]),
-            "options": {"commit": self.commit, "commit_every_s": choose([0.05, 5])},
         }
+        # Outside a `for` statement, the default cannot learn of an exception that was caught.
+        is_default = self.commit == "processed"
+        shape["patience_s"] = None if is_default and closing == "except, finally" else choose([None, 0.01])
+        may_give_up = not shape["goes_on"] and not (is_default and shape["patience_s"])
+        shape["gives_up"] = may_give_up and self.exits.choice([None, "break", "return"])
+        shape["options"] = {"commit": self.commit, "commit_every_s": choose([0.05, 5])}
+        return shape
 
     def arguments(self, slot):
         shape, connection = self.shape(), self.site.connection()
