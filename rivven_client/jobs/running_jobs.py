@@ -195,6 +195,9 @@ class JobRuns:
             run = self._runs.pop(key)
             if error is None and run.verdict is None and _now() - run.began > self.slow_s:
                 self._remember_success(key, job.deliveries)
+            elif self._successes and (error is not None or run.verdict is not None):
+                # It has run anew after a reset of the group, so the earlier success must not end its retry.
+                self._successes.pop(_digest(key), None)
             if run.delivery is None:
                 self.hung -= 1
                 return

@@ -9,8 +9,9 @@ from rivven_client.jobs import running_jobs as job_runs
 from rivven_client.jobs.running_jobs import CANCEL_S, JobRuns, LockExpired
 
 
-def delivery(value=b"v"):
+def delivery(value=b"v", count=1):
     facts = {"topic": "t", "partition": 0, "offset": 7, "timestamp": (1, 5), "key": None, "value": value}
+    facts["delivery_count"] = count
     return Job(SimpleNamespace(**{name: lambda fact=fact: fact for name, fact in facts.items()}), value)
 
 
@@ -22,8 +23,8 @@ class Bench:
         monkeypatch.setattr(job_runs, "_now", lambda: self.now)
         self.runs = JobRuns(10, lambda jobs, end: self.started.append((*jobs, end)), self.cancelled.append)
 
-    def deliver(self, value=b"v"):
-        job = delivery(value)
+    def deliver(self, value=b"v", count=1):
+        job = delivery(value, count)
         self.runs.start([job], lambda outcome: self.told.append((outcome[0], type(outcome[1]))))
         return job
 
@@ -73,3 +74,17 @@ def test_job_that_ignores_cancellation_occupies_one_worker_slot_until_it_ends(be
     bench.deliver()
     assert bench.told == [(first, JobTimedOut), (second, JobTimedOut)]
     assert (bench.runs.hung, len(bench.started)) == (0, 2)
+
+
+def test_success_before_a_reset_does_not_end_the_retry_of_the_jobs_new_run(bench):
+    bench.runs.slow_s = 1
+    bench.deliver()
+    bench.wait(2)
+    bench.finish()
+    bench.deliver(count=2)
+    assert len(bench.started) == 1
+    bench.deliver()
+    job, end = bench.started[1]
+    end((job, OSError()))
+    bench.deliver(count=2)
+    assert len(bench.started) == 3
