@@ -81,8 +81,10 @@ class PartitionReclaim:
         number = next((number for number, each in enumerate(loaded.segments) if each.end_position), 0)
         segment = loaded.segments[number]
         end = min(loaded.end_of(number, log.log_end_offset), log.committed_end)
-        before_ms = max(0, self._tools.clock.expiry_ms() - age_ms - log.hold_ms(end)) if age_ms >= 0 else 0
-        state = segment, start, log.committed_end, config
+        # The finished jobs go first and by themselves, because no hold applies to them.
+        limit = min(end, log.first_unfinished_job) if start < log.first_unfinished_job else end
+        before_ms = max(0, self._tools.clock.expiry_ms() - age_ms - log.hold_ms(limit)) if age_ms >= 0 else 0
+        state = segment, start, log.committed_end, config, limit
         is_known = state == self._searched and self._oldest_kept_ms >= before_ms
         if is_known or end <= start or segment.holes:
             return
@@ -99,6 +101,7 @@ class PartitionReclaim:
         if segment.retired or log.usable() is not loaded or log.config != config:
             return
         expired_end, oldest_kept_ms = found
+        expired_end = min(expired_end, limit)
         if expired_end > log.log_start_offset:
             await delete_before(expired_end)
         self._searched, self._oldest_kept_ms = state, oldest_kept_ms

@@ -14,6 +14,7 @@ from rivven.protocol import messages as m
 from rivven.protocol.api import ApiKey
 from rivven.types import Operation, ResourceType
 from rivven_cli.exits import Exit
+from rivven_client.admin import delete_records
 from rivven_client.admin.http import path
 from rivven_client.failures import ClientFailed
 from tests.cli.in_process import Terminal
@@ -273,6 +274,28 @@ def test_full_storage_quota_frees_itself_of_dead_records_and_keeps_the_live_ones
 
         api_of(broker).patch(path("tenants", "stuck"), {"quotas": {"storage": 10_000}})
         until(lambda: client.produce("overwritten", batch(b"x")).error_code == 0)
+
+
+def test_full_storage_quota_frees_expired_jobs_up_to_the_first_unfinished_one(tmp_path):
+    hour_ms = 3_600_000
+    settings = {"offsets.topic.num.partitions": 1, "log.retention.check.interval.ms": 200}
+    with ShippedBroker(tmp_path, settings=settings).unharmed() as broker:
+        tenant = make_tenant(broker, "busy")
+        with Client(tenant.connection()) as client:
+            client.create_topic("jobs", retention_ms=str(hour_ms))
+            client.produced("jobs", b"keeps the segment young")
+            for value in bytes(50_000), b"unfinished":
+                records = batch(value, timestamps=[now_ms() - hour_ms - 60_000])
+                assert client.produce("jobs", records).error_code == 0
+            assert sharing.configure(client, "jobs", jobs_enable="true", auto_offset_reset="earliest") == 0
+            member = sharing.Sharer(client, "jobs")
+            assert len(member.wait()) == 3
+            assert member.acknowledge((0, 1, sharing.ACCEPT)) == 0
+            with tenant.admin() as admin:
+                delete_records.trim(admin.connection, "jobs", [delete_records.Trim(0, 0, 1)])
+            api_of(broker).patch(path("tenants", "busy"), {"quotas": {"storage": 5000}})
+            until(lambda: client.list_offset("jobs", -2).offset > 1, 60)
+            assert client.values("jobs", 2) == [b"unfinished"]
 
 
 def test_password_can_be_changed_while_its_thief_uses_up_the_connection_quota(broker):
