@@ -80,6 +80,8 @@ class Retention(NamedTuple):
     retention_ms: int
     log_append_time: bool
     known_at: float
+    last_sent_ms: float = math.inf
+    """A look-up that has failed judges no job that is sent later: the topic may have been created since."""
 
     def fits(self, job: Delayed) -> bool:
         timestamp_ms = job.sent_ms if self.log_append_time else job.timestamp_ms
@@ -104,7 +106,7 @@ class Retentions:
         Raises Refused if retention would delete the job before its delay ends. Never blocks.
         """
         known = self._last_answer(topic)
-        if known is None:
+        if known is None or options.sent_ms > known.last_sent_ms:
             self._ask(topic)
             return False
         age_s = time.monotonic() - known.known_at
@@ -140,7 +142,8 @@ def _fetch_retention(profile: Profile, topic: str) -> Retention | None:
     except ClientFailed as failure:
         if is_retriable(failure):
             return None
-        settings = {}  # The send itself reports a missing topic or a refused login.
+        # The send itself reports a missing topic or a refused login.
+        return Retention(-1, False, time.monotonic(), last_sent_ms=math.ceil(1000 * time.time()))
     finally:
         connection.close()
     log_append_time = settings.get("message.timestamp.type") == "LogAppendTime"
