@@ -7,14 +7,16 @@ Each replica applies retention by itself, so each node asks the queues' coordina
 |----------------------------------|-------------------------------------------------------------|
 | answers                          | where it says                                               |
 | does not answer now              | where it said last. That keeps too much, as queues move on  |
-| has never answered this process  | at the start of every log, because its topics are not known |
+| has never answered this process  | at the start of every log of its namespace, with a warning  |
 | is too old for the question      | nowhere: that version has no hold                           |
 
-Every hold ends by itself, so a coordinator that stays away cannot stop retention.
+Every hold ends by itself, so a coordinator that stays away cannot stop retention. A queue holds only topics
+of its own namespace: an importer must not keep the exporter's records, or fill its quota.
 """
 
 from __future__ import annotations
 
+import logging
 from contextlib import suppress
 from functools import partial
 from uuid import UUID
@@ -26,8 +28,11 @@ from rivven.config.settings import LONG_MAX
 from rivven.core.time_slices import iterate_with_pauses
 from rivven.errors import RivvenError
 from rivven.http.relay.job_questions import FindUnfinishedJobs
+from rivven.protocol.namespaces import prefix_of
 from rivven.shards.sharding import shard_of
 from rivven.types import PartitionById
+
+_log = logging.getLogger("rivven.log")
 
 _FirstJobs = list[tuple[UUID, int, int]]
 
@@ -40,6 +45,9 @@ class RetentionHolds:
         self._known: dict[str, _FirstJobs] = {}
         """The last answer about each queue's group."""
         self._holds_any = False
+        self._unknown: set[str] = set()
+        """The queues without any answer."""
+        self._has_warned = False
 
     async def refresh(self) -> None:
         """Asks the coordinators, and passes their answers on to the logs."""
@@ -57,7 +65,10 @@ class RetentionHolds:
             known.update({group_id: [] for group_id in by_node[node_id]})
         self._known = known
         self._holds_any = bool(queues)
-        await self._mark_logs(has_unknown=len(known) < len(queues))
+        unknown = queues.keys() - known.keys()
+        self._warn_of_silence(unknown & self._unknown)  # One miss is usual at the start.
+        self._unknown = unknown
+        await self._mark_logs()
 
     async def answer(self, asked: FindUnfinishedJobs) -> dict[str, _FirstJobs]:
         """Answers for the groups that this node coordinates."""
@@ -82,11 +93,26 @@ class RetentionHolds:
     async def _ask(self, by_node: dict[int, list[str]], node_id: int) -> dict[str, _FirstJobs]:
         return await self._s.questions.ask(node_id, FindUnfinishedJobs(by_node[node_id]))
 
-    async def _mark_logs(self, *, has_unknown: bool) -> None:
-        firsts: dict[PartitionById, int] = {}
-        async for jobs in iterate_with_pauses(self._known.values()):
+    def _warn_of_silence(self, group_ids: set[str]) -> None:
+        if group_ids and not self._has_warned:
+            _log.warning(
+                "the coordinator of the queue %r does not answer, so retention by age waits up to a day "
+                "longer in all topics of its namespace (queues without an answer: %d)",
+                *(min(group_ids), len(group_ids)),
+            )
+        self._has_warned = bool(group_ids)
+
+    async def _mark_logs(self) -> None:
+        firsts: dict[tuple[str, PartitionById], int] = {}
+        async for group_id, jobs in iterate_with_pauses(self._known.items()):
+            prefix = prefix_of(group_id)
             for topic_id, index, offset in jobs:
-                firsts[topic_id, index] = min(offset, firsts.get((topic_id, index), LONG_MAX))
+                key = prefix, (topic_id, index)
+                firsts[key] = min(offset, firsts.get(key, LONG_MAX))
+        unknown_prefixes = set(map(prefix_of, self._unknown))
         async for partition in iterate_with_pauses(list(self._s.replicas)):
-            log = partition.log
-            log.first_unfinished_job = 0 if has_unknown else firsts.get(log.key, LONG_MAX)
+            if (topic := self._s.metadata.image.topics_by_id.get(partition.topic_id)) is None:
+                continue
+            log, prefix = partition.log, prefix_of(topic.original_name)
+            is_unknown = prefix in unknown_prefixes
+            log.first_unfinished_job = 0 if is_unknown else firsts.get((prefix, log.key), LONG_MAX)

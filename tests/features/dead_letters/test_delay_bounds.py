@@ -11,8 +11,12 @@ from rivven_client import Refused, Unavailable, sync
 from rivven_client.jobs import delays
 from rivven_client.jobs.queues import create_queue
 from rivven_shared.job_delays import NOT_BEFORE_HEADER
+from tests.conformance.answers import Names
+from tests.conformance.client import Client
+from tests.conformance.sharing import ask, configure, reset
+from tests.conformance.transactional import worst
 from tests.shipped.broker import ShippedBroker
-from tests.shipped.tenants import admin_of
+from tests.shipped.tenants import admin_of, make_tenant
 from tests.shipped.waiting import until
 from tests.shipped.workers import login_of, working
 
@@ -143,6 +147,35 @@ def test_look_up_that_finds_no_broker_lets_no_delay_pass(admin, producer, monkey
     assert not failures
 
 
+def test_sender_that_has_missed_a_topic_reads_its_retention_once_it_exists(broker, admin):
+    name = f"queue-{uuid4().hex}"
+    settings = {"allow.auto.create.topics": False, "topic.metadata.propagation.max.ms": 100}
+    with sync.Producer(settings=settings, **login_of(broker)) as producer:
+        with pytest.raises(Refused):
+            producer.send(name, b"early", delay=1)
+        create_queue(admin.connection, name, partitions=1)
+        with pytest.raises(Refused, match=r"retention\.ms"):
+            producer.send(name, b"late", delay=2 * MONTH)
+
+
+def test_queue_of_an_importer_does_not_hold_the_records_of_the_exporter(broker):
+    acme, zeta = make_tenant(broker, "acme"), make_tenant(broker, "zeta")
+    with acme.admin() as exporter, zeta.admin() as importer, Client(zeta.connection()) as reader:
+        own = new_queue(exporter, FOR_AN_HOUR)
+        exporter.create_topic("orders", partitions=1, settings=FOR_AN_HOUR)
+        exporter.export_topic("orders", to="zeta/prod")
+        importer.import_topic("acme/prod/orders")
+        assert configure(reader, "orders", jobs_enable="true", auto_offset_reset="earliest") == 0
+        assert worst(ask(reader, reset(Names("orders", None, "orders", "", "")))) == 0
+        with sync.Producer(**acme.connection().sdk()) as producer:
+            timestamp_ms = now_ms() - HOUR_MS - 60_000
+            await_retention(exporter, producer, timestamp_ms)  # The node now knows of both queues.
+            for name in own, "orders":
+                producer.send(name, b"record", timestamp_ms=timestamp_ms)
+            await_retention(exporter, producer, timestamp_ms)
+        assert (is_empty(exporter, own), is_empty(exporter, "orders")) == (False, True)
+
+
 def test_retention_waits_for_the_run_and_the_retry_of_a_job_even_after_a_restart(broker, admin, producer):
     name = new_queue(admin, FOR_AN_HOUR)
     await_retention(admin, producer, now_ms() - 2 * HOUR_MS)  # The node now knows of the queue.
@@ -168,3 +201,29 @@ def test_hold_for_an_unfinished_job_ends(admin, producer):
     producer.send(name, b"forgotten", timestamp_ms=now_ms() - 2 * HOUR_MS)
     until(lambda: is_empty(admin, name))
     assert admin.group(name).jobs.lost == 1
+
+
+NEVER_ANSWERS = """
+from rivven.shards.service import CoordinatorLoading
+from rivven.groups.service import GroupCoordinator
+
+def share_group(self, group_id):
+    raise CoordinatorLoading("the coordinator is loading")
+
+GroupCoordinator.share_group = share_group
+"""
+
+
+def test_silent_coordinator_holds_only_the_namespace_of_its_queue_and_is_named_in_the_log(tmp_path):
+    settings = {"offsets.topic.num.partitions": 1, "log.retention.check.interval.ms": 200}
+    with ShippedBroker(tmp_path, settings=settings).patch(NEVER_ANSWERS).unharmed() as broker:
+        tenant = make_tenant(broker, "acme")
+        timestamp_ms = now_ms() - HOUR_MS - 60_000
+        with tenant.admin() as own, admin_of(broker) as admin:
+            name = new_queue(own, FOR_AN_HOUR)
+            until(lambda: f"{name}' does not answer" in broker.logged())
+            with sync.Producer(**tenant.connection().sdk()) as producer:
+                producer.send(name, b"job", timestamp_ms=timestamp_ms)
+            with sync.Producer(**login_of(broker)) as producer:
+                await_retention(admin, producer, timestamp_ms)
+            assert not is_empty(own, name)
