@@ -388,6 +388,9 @@ class AdminApi:
         text = answer.body
         if 300 <= answer.status < 400:
             raise _redirect_failure(self.url, answer)
+        if 200 <= answer.status < 300 and self._is_foreign(answer, call):
+            reason = f"{self.url}: status {answer.status}, but the answer is not the Admin API's"
+            raise ClientFailed(reason, FailureKind.SETTINGS, hint=_SUB_PATH_HINT)
         if answer.status in (401, 421) or answer.status >= 500:
             self._pools.drop(self._urls[0])  # A balancer may lead a new connection to a better node.
         self.unheard.update(
@@ -482,6 +485,18 @@ class AdminApi:
         if content is not None:
             headers["Content-Length"] = str(len(content))
         return headers | self._authorization(max(call.left_s, FIRST_PAUSE_S)), content
+
+    def _is_foreign(self, answer: HttpReply, call: ApiCall) -> bool:
+        """Whether a success is that of another server, such as a proxy with one page for every path.
+
+        A broker's answer has a request id. But a proxy may remove it, so its absence alone proves nothing.
+        """
+        if answer.headers.get("X-Request-Id"):
+            return False
+        if answer.status != 204 and not call.raw and not answer.body.strip():
+            return True
+        status, body = self._probe(self._sub_path(), call)
+        return status in (200, 204) and body != _LIVE_ANSWER
 
     def _has_stray_path(self, problem: Mapping[str, Any], call: ApiCall) -> bool:
         """Whether a 404 comes from a path in the URL that is no proxy's sub-path. Version 0.5.0 ignored it.

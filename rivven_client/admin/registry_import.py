@@ -9,7 +9,7 @@ from collections.abc import Iterator, Mapping
 from contextlib import contextmanager
 from dataclasses import dataclass, field
 from graphlib import CycleError, TopologicalSorter
-from typing import Any
+from typing import TYPE_CHECKING, Any
 from urllib.parse import urlsplit
 
 from rivven_client.admin.calls import Item
@@ -23,6 +23,9 @@ from rivven_client.formats.registry import (
     in_context,
     registry_path,
 )
+
+if TYPE_CHECKING:
+    from rivven_client.admin.transport import HttpReply
 
 NOTES = "__rivven_import"
 """The name of the subject in whose settings an import saves the target registry's original modes.
@@ -64,6 +67,9 @@ class ForeignRegistry(RegistryApi):
 
     def _sub_path(self) -> str:
         return urlsplit(self.url).path.rstrip("/")
+
+    def _is_foreign(self, answer: HttpReply, call: ApiCall) -> bool:
+        return not answer.body.strip()  # It is no broker, so it has no request ids and no /livez.
 
     def _has_stray_path(self, problem: Mapping[str, Any], call: ApiCall) -> bool:
         return False
