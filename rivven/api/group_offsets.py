@@ -21,6 +21,7 @@ from rivven.groups.pending_offsets import UNSTABLE
 from rivven.groups.service import GroupCoordinator
 from rivven.protocol import messages as m
 from rivven.types import Operation, ResourceType
+from rivven_shared.commit_topic_ids import topic_id_in
 
 _Committed = m.OffsetCommitResponse.OffsetCommitResponsePartition
 _CommittedTopic = m.OffsetCommitResponse.OffsetCommitResponseTopic
@@ -141,7 +142,7 @@ class GroupOffsetHandlers:
         self, context: RequestContext, request: m.OffsetCommitRequest
     ) -> m.OffsetCommitResponse:
         commit = partial(self._commit, context, request)
-        topics = await self.commit_each(request, commit, _Committed, _CommittedTopic)
+        topics = await self.commit_each(context, request, commit, _Committed, _CommittedTopic)
         if context.api_version >= IDS_FROM:
             turn = current_time_slice()
             for asked, answer in zip(request.topics, topics, strict=True):
@@ -155,6 +156,7 @@ class GroupOffsetHandlers:
 
     async def commit_each(
         self,
+        context: RequestContext,
         request: m.OffsetCommitRequest | m.TxnOffsetCommitRequest,
         commit: Callable[[list[OffsetToCommit]], Awaitable[tuple[ErrorCode, ...]]],
         entry_type: type[_CommitEntry],
@@ -176,6 +178,14 @@ class GroupOffsetHandlers:
                 if not 0 <= asked.partition_index < count:
                     entry.error_code = ErrorCode.UNKNOWN_TOPIC_OR_PARTITION
                     continue
+                metadata = asked.committed_metadata or ""
+                # Only a member's id counts: a tool may copy offsets with their metadata from another cluster.
+                if request.member_id and (topic_id := topic_id_in(metadata)) is not None:
+                    meant = context.names.by_id(topic_id)
+                    if meant is None or meant.name != topic.name:
+                        entry.error_code = ErrorCode.UNKNOWN_TOPIC_ID
+                        continue
+                    metadata = ""
                 entries.append(entry)
                 offsets.append(
                     OffsetToCommit(
@@ -183,7 +193,7 @@ class GroupOffsetHandlers:
                         asked.partition_index,
                         asked.committed_offset,
                         asked.committed_leader_epoch,
-                        asked.committed_metadata or "",
+                        metadata,
                     )
                 )
             topics.append(topic_type(name=topic.name, partitions=answers))

@@ -187,7 +187,7 @@ class TransactionHandlers:
         self, context: RequestContext, request: m.TxnOffsetCommitRequest
     ) -> m.TxnOffsetCommitResponse:
         commit = partial(self._commit, context, request)
-        topics = await self._offsets.commit_each(request, commit, _Committed, _CommittedTopic)
+        topics = await self._offsets.commit_each(context, request, commit, _Committed, _CommittedTopic)
         return m.TxnOffsetCommitResponse(topics=topics)
 
     async def _commit(

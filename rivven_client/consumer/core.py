@@ -119,6 +119,7 @@ class BatchReading:
         self.ledger = self._partitions.ledger
         self._settings = settings_of(group, options, self._partitions.settings(automatic=self._by_itself))
         self._watch = self._new_watch(options.get("settings", {}))
+        self._partitions.topic_ids = self._watch.ids
         self._files = Watched(self._connection.files())
         self._arriving: list[PartitionByName] = []
         """New partitions, which are passed to librdkafka once the `on_assigned` hook has returned."""

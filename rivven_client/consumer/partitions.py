@@ -20,6 +20,7 @@ from datetime import datetime
 from functools import partial
 from itertools import pairwise
 from typing import TYPE_CHECKING, Any
+from uuid import UUID
 
 from rivven_client.consumer.librdkafka_calls import (
     ANSWER_S_MAX,
@@ -35,6 +36,7 @@ from rivven_client.consumer.offset_ledger import OffsetLedger, Offsets
 from rivven_client.consumer.start_offsets import StartFinder
 from rivven_client.failures import ClientFailed, FailureKind, NotAllowed, Refused
 from rivven_client.types import PartitionByName
+from rivven_shared.commit_topic_ids import metadata_for
 
 if TYPE_CHECKING:
     from confluent_kafka import Consumer, Message, TopicPartition
@@ -55,6 +57,8 @@ class AssignedPartitions:
         """The new starts of partitions whose offsets have gone back, until the consumer has noted them."""
         self.missing: set[PartitionByName] = set()
         """The assigned partitions that their re-created topic lacks. A commit for them would fail."""
+        self.topic_ids: Mapping[str, UUID] = {}
+        """The ids of the topics to which the ledger's offsets belong, as far as they are known."""
         self.survey_is_due = False
         self.on_deleted: Callable[[PartitionByName, int, int], None] | None = None
         """Hears the first offset and the end of each range that was deleted before it was read."""
@@ -306,7 +310,7 @@ class AssignedPartitions:
         processed = self.ledger.processed
         if offsets := {partition: processed[partition] for partition in partitions if partition in processed}:
             with suppress(ClientFailed):  # They were revoked, and the new owner starts at the last commit.
-                call_librdkafka(lambda: client.store_offsets(offsets=topic_partitions_at(offsets)))
+                call_librdkafka(lambda: client.store_offsets(offsets=self._with_topic_ids(offsets)))
 
     def commit_lowered(self, client: Consumer, partitions: Iterable[PartitionByName]) -> None:
         """Commits the processed offsets that may lie below the group's, without waiting for the answer.
@@ -319,10 +323,21 @@ class AssignedPartitions:
             for partition in partitions
             if processed[partition] < confirmed.get(partition, math.inf)
         }
-        if parts := topic_partitions_at(lowered):
+        if parts := self._with_topic_ids(lowered):
             self.ledger.note_sent(lowered)
             with suppress(ClientFailed):  # They stay unconfirmed, so the next call includes them.
                 call_librdkafka(lambda: client.commit(offsets=parts, asynchronous=True))
+
+    def _with_topic_ids(self, offsets: Offsets) -> list[TopicPartition]:
+        """Returns offsets that the broker refuses if their topic is re-created before they are committed."""
+        from confluent_kafka import TopicPartition
+
+        return [
+            TopicPartition(topic, number, offset, metadata_for(self.topic_ids[topic]))
+            if topic in self.topic_ids
+            else TopicPartition(topic, number, offset)
+            for (topic, number), offset in offsets.items()
+        ]
 
     def withdraw_stored(self, client: Consumer) -> None:
         """Ends automatic commits, so that none can set back the offsets of a transaction."""

@@ -102,6 +102,7 @@ class RecordReader:
         self._stopped = False
         self._only_partition = partition
         self._watch = TopicWatch(connection, lambda: set(topics), warn)
+        self._partitions.topic_ids = self._watch.ids
         no_wait = {"fetch.wait.max.ms": END_FETCH_WAIT_MS} if to_the_end else {}
         self._settings: dict[str, Any] = {
             **no_wait,

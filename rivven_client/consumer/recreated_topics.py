@@ -15,10 +15,12 @@ is short, and after one in vain the consumer goes on without waiting until an an
 from __future__ import annotations
 
 import math
+import struct
 import time
 from collections.abc import Callable, Collection, Mapping
 from concurrent.futures import Future, wait
 from typing import Any
+from uuid import UUID
 
 from rivven_client.connection import POLL_S, Connection
 from rivven_client.consumer.librdkafka_calls import ANSWER_S_MAX
@@ -65,13 +67,14 @@ class TopicWatch:
     ) -> None:
         self.recreated: set[str] = set()
         """The topics with a new id. The consumer removes each when it has started over."""
+        self.ids: dict[str, UUID] = {}
+        """The last id of each topic. Automatic commits name it, since they do not wait for an answer."""
         self.sizes: dict[str, int] = {}
         """How many partitions each topic had in the last answer."""
         self._connection = connection
         self._topics = topics
         self._warn = warn
         self._every_s = every_s
-        self._ids: dict[str, str] = {}
         self._clusters: dict[str, str | None] = {}
         """The id of the cluster in which each topic had its id."""
         self._answers: dict[str, Future[Any]] = {}
@@ -178,7 +181,7 @@ class TopicWatch:
         found = {topic: answer.result() for topic, answer in answers.items() if answer.exception() is None}
         self.sizes |= {topic: len(described.partitions) for topic, described in found.items()}
         ids = {topic: _id_of(described) for topic, described in found.items()}
-        changed = {topic: new for topic, new in ids.items() if new and new != self._ids.get(topic)}
+        changed = {topic: new for topic, new in ids.items() if new and new != self.ids.get(topic)}
         if changed:
             asked = self._connection.admin().describe_cluster(request_timeout=WAIT_S_MAX)
             if wait([asked], WAIT_S_MAX).not_done or asked.exception() is not None:
@@ -186,10 +189,10 @@ class TopicWatch:
             cluster = asked.result().cluster_id
             # A bridge's mirror in another cluster has another id, but the same offsets.
             self.recreated |= {
-                topic for topic in changed if topic in self._ids and self._clusters[topic] == cluster
+                topic for topic in changed if topic in self.ids and self._clusters[topic] == cluster
             }
             self._clusters |= dict.fromkeys(changed, cluster)
-            self._ids |= changed
+            self.ids |= changed
         self._waited_in_vain = self._warned = False
         return True
 
@@ -202,9 +205,10 @@ def _is_from_broker(answer: Future[Any]) -> bool:
     return error is None or (isinstance(error, KafkaException) and error.args[0].code() > 0)
 
 
-def _id_of(described: Any) -> str | None:
+def _id_of(described: Any) -> UUID | None:
     """Returns None if the broker has no topic ids, for which librdkafka gives zeros."""
     found = described.topic_id
-    if found is None or not (found.get_most_significant_bits() or found.get_least_significant_bits()):
+    if found is None:
         return None
-    return str(found)
+    halves = struct.pack(">qq", found.get_most_significant_bits(), found.get_least_significant_bits())
+    return UUID(bytes=halves) if any(halves) else None

@@ -32,6 +32,7 @@ PURE = (
     "rivven_shared.realms",
     "rivven_shared.restart_findings",
     "rivven_shared.identity_keys",
+    "rivven_shared.commit_topic_ids",
     "rivven_shared.job_delays",
     "rivven_shared.lag",
     "rivven_shared.lag_causes",

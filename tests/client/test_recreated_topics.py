@@ -6,16 +6,19 @@ from __future__ import annotations
 import asyncio
 import logging
 import re
+import uuid
 from contextlib import closing, contextmanager, suppress
 from itertools import count, islice
 
 import pytest
+from confluent_kafka import KafkaException, TopicPartition
 
 from rivven.testing import Broker
 from rivven.testing.broker import ADMINISTRATOR
 from rivven_client import Consumer, Producer, Refused, sync
 from rivven_client.admin.groups import committed_offsets
 from rivven_client.consumer.record_reader import RecordReader, Start
+from rivven_shared.commit_topic_ids import metadata_for
 from tests.shipped.broker import ShippedBroker
 from tests.shipped.ports import free_port
 from tests.shipped.relay import Relay
@@ -133,13 +136,49 @@ def test_close_or_commit_just_after_the_recreation_leaves_no_old_offset(topic, c
     assert topic.committed() == {}
 
 
-def test_close_takes_back_an_old_offset_that_the_timer_has_committed(topic):
+def commit_as_the_timer_does(consumer):
+    """Commits librdkafka's stored offsets, without a poll that could notice a re-creation."""
+    consumer._reading.buffer.release()
+    consumer._reading._store()
+    consumer._reading.client.commit(asynchronous=False)
+
+
+@pytest.mark.parametrize("protocol", ["classic", "consumer"])
+def test_broker_refuses_an_old_offset_of_a_consumer_that_has_not_noticed(topic, protocol):
+    with topic.consumer(commit_every_s=3600, settings={"group.protocol": protocol}) as consumer:
+        read(consumer, 5)
+        commit_as_the_timer_does(consumer)
+        [part] = committed_offsets(topic.admin.connection, topic.name)
+        assert (part.offset, part.metadata) == (5, None)
+        read(consumer, 5)
+        topic.recreate()
+        with pytest.raises(KafkaException, match="UNKNOWN_TOPIC_ID"):
+            commit_as_the_timer_does(consumer)
+        assert topic.committed() == {}
+
+
+def test_timer_commits_for_the_new_topic_once_it_is_noticed(topic):
     with topic.consumer(commit_every_s=0.1) as consumer:
         read(consumer, 10)
+        with paused(consumer):
+            topic.recreate()
+        read(consumer, 15)
+        poll_until(consumer, lambda: topic.committed() == {0: 15})
+
+
+def test_tool_copies_an_offset_whose_metadata_names_a_topic_of_another_cluster(topic):
+    copied = TopicPartition(topic.name, 0, 7, metadata_for(uuid.uuid4()))
+    with closing(topic.admin.connection.consumer({"group.id": topic.name})) as tool:
+        tool.commit(offsets=[copied], asynchronous=False)
+    assert topic.committed() == {0: 7}
+
+
+def test_close_takes_back_an_old_offset_that_an_older_broker_has_accepted(topic):
+    with topic.consumer() as consumer:
+        read(consumer, 10)
         topic.recreate()
-        consumer._reading.buffer.release()
-        consumer._reading._store()
-        until(topic.committed)
+        consumer._reading.client.commit(offsets=[TopicPartition(topic.name, 0, 10)], asynchronous=False)
+        assert topic.committed() == {0: 10}
     assert topic.committed() == {}
 
 
@@ -270,8 +309,13 @@ def test_tenant_notices_its_own_and_an_imported_topic():
         with topic.admin, sync.Admin(**zeta) as importer:
             topic.admin.export_topic("orders", to="zeta/prod")
             importer.import_topic("acme/prod/orders", alias="theirs")
-            with topic.consumer() as own, sync.Consumer("theirs", group="readers", **zeta) as other:
+            with (
+                topic.consumer(commit_every_s=3600) as own,
+                sync.Consumer("theirs", group="readers", commit_every_s=3600, **zeta) as other,
+            ):
                 assert read(own, 10) == read(other, 10) == OLD
+                commit_as_the_timer_does(own)
+                commit_as_the_timer_does(other)
                 with paused(own), paused(other):
                     topic.recreate()
                     topic.admin.export_topic("orders", to="zeta/prod")
@@ -305,7 +349,7 @@ def test_broker_without_topic_ids_repeats_nothing_and_a_shorter_topic_is_read(tm
                 assert read(consumer, 10) == OLD
                 consumer.commit()
                 assert consumer._reading._watch.sizes == {topic.name: 1}
-                assert consumer._reading._watch._ids == {}
+                assert consumer._reading._watch.ids == {}
                 topic.write([10])
                 assert read(consumer, 1) == [10]
                 with paused(consumer):
