@@ -575,7 +575,8 @@ class BatchReading:
     def _commit_and_close(self) -> None:
         client = self.client
         try:
-            if self._group is not None:
+            # Without a group nothing is committed, but a reader must hear that it may have skipped records.
+            if self._group is not None or self.buffer.count:
                 self._check_topics()
             self._store()
             if self._commits_automatically:

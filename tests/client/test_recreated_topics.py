@@ -136,6 +136,13 @@ def test_close_or_commit_just_after_the_recreation_leaves_no_old_offset(topic, c
     assert topic.committed() == {}
 
 
+def test_close_without_a_group_warns_of_a_recreation_that_no_poll_has_noticed(topic, caplog):
+    with topic.consumer(group=None) as consumer:
+        read(consumer, 10)
+        topic.recreate()
+    assert caplog.text.count(WARNING) == 1
+
+
 def commit_as_the_timer_does(consumer):
     """Commits librdkafka's stored offsets, without a poll that could notice a re-creation."""
     consumer._reading.buffer.release()
