@@ -43,6 +43,7 @@ class Scripted(BaseHTTPRequestHandler):
         body = b"" if step == 204 else f'"{self.path}"'.encode()
         self.send_response_only(step)
         self.send_header("Retry-After", "30")
+        self.send_header("X-Request-Id", "1")
         self.send_header("Content-Length", str(len(body)))
         self.end_headers()
         self.wfile.write(body)
