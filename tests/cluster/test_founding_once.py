@@ -143,4 +143,6 @@ def test_recovered_node_keeps_its_cluster_and_an_emptied_one_joins_it_again(tmp_
         cluster.start(1)
         assert cluster[1].ready["cluster_id"] == survivor.ready["cluster_id"] == cluster_id
         with cluster.client(cluster.leader(topic)) as client:
+            # The killed survivor learns the high watermark again only once a second replica is in sync.
+            cluster.until(lambda: client.values(topic))
             assert client.values(topic) == [b"kept"]
