@@ -5,7 +5,9 @@ from __future__ import annotations
 
 import math
 import time
+from collections.abc import Mapping
 from concurrent.futures import Future
+from contextlib import suppress
 from datetime import timedelta
 from functools import partial
 from numbers import Real
@@ -14,6 +16,7 @@ from typing import Any, NamedTuple
 from rivven_client.client_thread import in_thread
 from rivven_client.connection import Connection
 from rivven_client.failures import ClientFailed, FailureKind, Refused, WrongArgument
+from rivven_client.gevent_support import call_blocking
 from rivven_client.jobs.retries import is_retriable, retry_for
 from rivven_client.profile import Profile
 from rivven_shared.job_delays import NOT_BEFORE_HEADER, outlasts_retention, retention_ms_of, word_refusal
@@ -25,6 +28,10 @@ delayed job may be refused.
 KNOWN_S = 60.0
 """The greatest age of a cached retention by which a delayed job is accepted."""
 TOPICS_MAX = 1_000
+
+MISSING_MS = 30_000
+"""librdkafka's default for how long a record waits for a missing topic."""
+MISSING_PAUSE_S = 0.25
 
 
 class Delayed(dict[str, Any]):
@@ -82,6 +89,8 @@ class Retention(NamedTuple):
     known_at: float
     last_sent_ms: float = math.inf
     """A look-up that has failed judges no job that is sent later: the topic may have been created since."""
+    missing: ClientFailed | None = None
+    """The failure if there was no such topic. librdkafka would hold the job, and send it unchecked later."""
 
     def fits(self, job: Delayed) -> bool:
         timestamp_ms = job.sent_ms if self.log_append_time else job.timestamp_ms
@@ -94,8 +103,11 @@ class Retentions:
     Each is looked up on a background thread.
     """
 
-    def __init__(self, profile: Profile) -> None:
+    def __init__(self, profile: Profile, producer_settings: Mapping[str, Any]) -> None:
         self._profile = profile
+        settings = {**profile.settings, **producer_settings}
+        self._missing_ms = settings.get("topic.metadata.propagation.max.ms", MISSING_MS)
+        self._auto_create = settings.get("allow.auto.create.topics", True)
         self._known: dict[str, Retention] = {}
         self._asking: dict[str, Future[Retention | None]] = {}
 
@@ -103,12 +115,15 @@ class Retentions:
         """Returns whether a delayed job may be sent now, or False while its topic's retention is being looked
         up.
 
-        Raises Refused if retention would delete the job before its delay ends. Never blocks.
+        Raises Refused if retention would delete the job before its delay ends, or if the topic is missing.
+        Never blocks.
         """
         known = self._last_answer(topic)
         if known is None or options.sent_ms > known.last_sent_ms:
             self._ask(topic)
             return False
+        if known.missing is not None:
+            raise known.missing
         age_s = time.monotonic() - known.known_at
         if known.fits(options):
             if age_s > KNOWN_S / 2:  # Early, so that a steady sender never waits.
@@ -128,23 +143,48 @@ class Retentions:
         return self._known.get(topic)
 
     def _ask(self, topic: str) -> None:
-        if topic not in self._asking:
-            self._asking[topic] = in_thread(partial(_fetch_retention, self._profile, topic))
+        if topic in self._asking:
+            return
+        # Like librdkafka, wait for a missing topic only once. Later records wait behind the job meanwhile.
+        wait_s = 0.0 if topic in self._known else float(self._missing_ms) / 1000
+        fetch = partial(_fetch_retention, self._profile, topic, wait_s, self._auto_create)
+        self._asking[topic] = in_thread(fetch)
 
 
-def _fetch_retention(profile: Profile, topic: str) -> Retention | None:
+def _fetch_retention(profile: Profile, topic: str, wait_s: float, auto_create: object) -> Retention | None:
     """Returns None if the brokers do not answer, because an outage must not let every delay pass."""
-    from rivven_client.admin.own_rights import visible_settings
-
     connection = Connection(profile, ASK_S, program="rivven-client")
+    connection.admin_settings = {"allow.auto.create.topics": auto_create}
     try:
-        settings = retry_for(ASK_S, partial(visible_settings, connection, topic))
+        settings = _await_settings(connection, topic, wait_s)
     except ClientFailed as failure:
         if is_retriable(failure):
             return None
-        # The send itself reports a missing topic or a refused login.
-        return Retention(-1, False, time.monotonic(), last_sent_ms=math.ceil(1000 * time.time()))
+        # The send itself reports any other failure, such as a refused login.
+        missing = failure if failure.kind is FailureKind.NOT_FOUND else None
+        return Retention(-1, False, time.monotonic(), math.ceil(1000 * time.time()), missing)
     finally:
         connection.close()
     log_append_time = settings.get("message.timestamp.type") == "LogAppendTime"
     return Retention(retention_ms_of(settings), log_append_time, time.monotonic())
+
+
+def _await_settings(connection: Connection, topic: str, wait_s: float) -> dict[str, str]:
+    """Returns a topic's visible settings. A missing topic has `wait_s` to appear. Raises ClientFailed."""
+    from confluent_kafka import KafkaException
+
+    from rivven_client.admin.own_rights import visible_settings
+
+    look_up = partial(retry_for, ASK_S, partial(visible_settings, connection, topic))
+    deadline = time.monotonic() + wait_s
+    while True:
+        try:
+            return look_up()
+        except ClientFailed as failure:
+            if failure.kind is not FailureKind.NOT_FOUND:
+                raise
+        with suppress(KafkaException):  # This request creates the topic wherever the send would.
+            call_blocking(connection.admin().list_topics, topic, timeout=ASK_S)
+        if time.monotonic() >= deadline:
+            return look_up()
+        time.sleep(MISSING_PAUSE_S)

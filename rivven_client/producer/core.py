@@ -256,7 +256,7 @@ class Sender:
         """The topic whose data key a background thread is preparing, and its future."""
         self._late: deque[tuple[_HeldRecord, FirstDeliveryReport]] = deque()
         """The records that librdkafka got late, oldest first. It does not know their deadlines."""
-        self._retentions = Retentions(self._profile)
+        self._retentions = Retentions(self._profile, self._settings)
         self._files = Watched(self._connection.files())
         self.handed_over = self._answered = 0
         self._attach_client(self._connection.producer(self._settings))

@@ -8,6 +8,7 @@ from uuid import uuid4
 import pytest
 
 from rivven_client import Refused, Unavailable, sync
+from rivven_client.admin import own_rights
 from rivven_client.jobs import delays
 from rivven_client.jobs.queues import create_queue
 from rivven_shared.job_delays import NOT_BEFORE_HEADER
@@ -156,6 +157,31 @@ def test_sender_that_has_missed_a_topic_reads_its_retention_once_it_exists(broke
         create_queue(admin.connection, name, partitions=1)
         with pytest.raises(Refused, match=r"retention\.ms"):
             producer.send(name, b"late", delay=2 * MONTH)
+
+
+def test_job_that_waits_for_its_topic_is_judged_by_that_topic(broker, admin, monkeypatch):
+    name = f"queue-{uuid4().hex}"
+    visible_settings = own_rights.visible_settings
+
+    def create_after_a_miss(connection, topic):
+        monkeypatch.undo()
+        try:
+            return visible_settings(connection, topic)
+        finally:
+            create_queue(admin.connection, name, partitions=1)
+
+    monkeypatch.setattr(own_rights, "visible_settings", create_after_a_miss)
+    with sync.Producer(settings={"allow.auto.create.topics": False}, **login_of(broker)) as producer:
+        with pytest.raises(Refused, match=rf"retention\.ms={MONTH_MS}"):
+            producer.send(name, b"late", delay=2 * MONTH)
+        assert producer.send(name, b"later", delay=MONTH).offset == 0
+
+
+def test_delayed_job_creates_its_topic_like_any_record_and_is_judged_by_it(producer):
+    producer.send(f"first-{uuid4().hex}", b"connects")
+    assert producer.send(f"new-{uuid4().hex}", b"later", delay=60).offset == 0
+    with pytest.raises(Refused, match=r"retention\.ms"):
+        producer.send(f"new-{uuid4().hex}", b"late", delay=MONTH)
 
 
 def test_queue_of_an_importer_does_not_hold_the_records_of_the_exporter(broker):
