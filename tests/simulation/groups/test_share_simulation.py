@@ -218,6 +218,8 @@ class World:
         for code in self.ask(Acknowledge(member, [(PLACE, spans)], closing), may_crash=True) or ():
             assert (code == 0) == (held == spans), "wrong answer"
             for offset, _, verdict in held if self.jobs or not code else ():
+                if verdict is AcknowledgeType.RENEW and closing and not self.holder(offset):
+                    continue  # The close ends the renewed lock at once, so the expired one stays as it was.
                 self.locks[offset] = member, self.now + LOCK_MS
                 if verdict is not AcknowledgeType.RENEW:
                     del self.locks[offset]
@@ -635,6 +637,27 @@ def test_share_group_simulation_detects_each_disabled_check_of_worker_status_upd
             JobWorld(seed).run()
 
 
+class SlowJobWorld(JobWorld):
+    """Jobs often outlast their locks, so that they use up their attempts without any acknowledgement."""
+
+    def outlast(self, member):
+        self.join(member)
+        self.acquire(member)
+        self.now += LOCK_MS
+        if self.writer:
+            self.write_letters(member)
+
+    def run(self):
+        super().run(*[self.outlast] * 20, *[self.crash] * 4)
+
+
+@pytest.mark.medium
+def test_late_finish_never_meets_a_dead_letter_in_random_histories():
+    for seed in SEEDS:
+        print("seed", seed)
+        SlowJobWorld(seed).run()
+
+
 def even_of_dead_letters(before, after, terms, keep=delivery.keep_expired_locks):
     expired = [Span(run.first, run.end) for run in before.runs if delivery.is_expired(run, terms)]
     parts = delivery.split_runs(after.runs, expired)
@@ -647,7 +670,7 @@ def even_of_dead_letters(before, after, terms, keep=delivery.keep_expired_locks)
     ("world", "rule", "broken", "harm"),
     [
         (JobWorld, "keep_expired_locks", lambda before, after, terms: after, "wrong answer"),
-        (JobWorld, "keep_expired_locks", even_of_dead_letters, "locked again"),
+        (SlowJobWorld, "keep_expired_locks", even_of_dead_letters, "locked again after its letter"),
         (JobWorld, "counts_late", lambda verdict, terms: False, "wrong answer"),
         (JobWorld, "counts_late", lambda verdict, terms: True, "wrong answer"),
         (World, "counts_late", lambda verdict, terms: True, "wrong answer"),
