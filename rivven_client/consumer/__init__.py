@@ -98,6 +98,8 @@ class Consumer(Generic[Value]):
         await self._driver.close(quietly=error is not None)
 
     def __aiter__(self) -> AsyncIterator[Record[Value]]:
+        if not self._reading.reader.observes:
+            return self._records  # This spares each record the two calls of `__anext__` below.
         loop = self._reading.reader.watch_loop()
         return self if loop is None else AwaitedItems(self._driver, self._reading.buffer.take, loop)
 

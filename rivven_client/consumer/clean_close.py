@@ -24,6 +24,8 @@ from rivven_client.consumer.reader_watch import ReaderWatch
 class FrameWatch(ReaderWatch):
     """Knows who reads a consumer, and whether their loop has ended cleanly."""
 
+    observes = True
+
     def __init__(self, buffer: RecordBuffer) -> None:
         self._buffer = buffer
         self._thread: object = None

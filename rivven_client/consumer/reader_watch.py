@@ -6,6 +6,9 @@ from __future__ import annotations
 class ReaderWatch:
     """Takes no close for a sign of success, so it need not know who reads, or how their loop has ended."""
 
+    observes = False
+    """Whether the notes below have any effect."""
+
     def note_owner(self) -> None:
         """Notes the task that enters `async with`."""
 
