@@ -42,7 +42,7 @@ def generated() -> dict[str, str]:
         ),
         "docs/reference/commands.md": commands_page(),
         "docs/reference/configuration.md": configuration_page(),
-        "docs/reference/findings.md": findings_page(),
+        "docs/reference/findings.md": findings_page(alerts),
         "docs/reference/limits.md": limits_page(),
         "docs/reference/metrics.md": metrics_page(),
         "docs/reference/python-api.md": python_api_page(),

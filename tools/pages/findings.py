@@ -3,10 +3,13 @@
 from __future__ import annotations
 
 import importlib
-from collections.abc import Iterator, Sequence
+import re
+from collections.abc import Iterator, Mapping, Sequence
 from itertools import groupby
 from pathlib import Path
 from typing import Final
+
+import yaml
 
 from rivven.app.health.discovery import all_checks
 from rivven.core.health_check import HealthCheck
@@ -41,19 +44,36 @@ of that tenant or namespace.
 A *regular* check runs for every request, and about every 30 seconds on a broker whose metrics are scraped. A
 check *on request* is costly. It runs for `rivven doctor`, `rivven cluster status --thorough`, the console's
 button and `GET /v1/findings?thorough=true`, for one reader at a time.
+
+The column *alert* names the [alert](alerts.md) that the finding raises through the gauge. Many causes also
+have an alert of their own, on another metric.
 """
 
-_HEAD: Final = "| code | severity | meaning | remedy | who | runs |\n|---|---|---|---|---|---|\n"
+_HEAD: Final = "| code | severity | meaning | remedy | who | runs | alert |\n|---|---|---|---|---|---|---|\n"
+
+_SELECTOR: Final = re.compile(r'rivven_findings\{(?:code|severity)="(\w+)"\}')
 
 
-def findings_page() -> str:
-    """docs/reference/findings.md."""
+def findings_page(rules_file: str) -> str:
+    """docs/reference/findings.md. `rules_file` is the text of the alerts' rules."""
+    alerts = _alerts_by_label(rules_file)
     order = list(Severity)
     codes = sorted(all_codes(), key=lambda code: (code.area, order.index(code.severity), code.name))
     page = OPENING
     for area, of_area in groupby(codes, key=lambda code: code.area):
-        page += f"\n## {area}\n\n{_HEAD}{''.join(map(_row, of_area))}"
+        rows = "".join(_row(code, alerts) for code in of_area)
+        page += f"\n## {area}\n\n{_HEAD}{rows}"
     return page
+
+
+def _alerts_by_label(rules_file: str) -> dict[str, str]:
+    """Returns the alert for each code or severity that a rule selects from the gauge."""
+    return {
+        label: rule["alert"]
+        for group in yaml.safe_load(rules_file)["spec"]["groups"]
+        for rule in group["rules"]
+        for label in _SELECTOR.findall(rule["expr"])
+    }
 
 
 def all_codes() -> set[FindingCode]:
@@ -69,15 +89,18 @@ def _codes_of_the_command() -> Iterator[FindingCode]:
                 yield from (each for each in vars(module).values() if isinstance(each, FindingCode))
 
 
-def _row(code: FindingCode) -> str:
+def _row(code: FindingCode, alerts: Mapping[str, str]) -> str:
     checks = [check for check in all_checks() if code in check.codes]
+    alert = alerts.get(code.name) or alerts.get(code.severity.value)
     if checks:
         who, runs = _readers(checks), _runs(checks)
     elif code in OWN_CODES:
         who, runs = "every reader", "with all checks"
     else:
         who, runs = "the command's user", "in the command"
+        alert = None  # The broker's gauge does not count it.
     cells = [f"`{code.name}`", _severity(code), code.meaning, _sentence(code.remedy), who, runs]
+    cells.append(f"`{alert}`" if alert else "")
     return "| " + " | ".join(cell.replace("|", r"\|") for cell in cells) + " |\n"
 
 

@@ -6,6 +6,7 @@ import pytest
 
 from tools.pages.alerts import alerts_page
 from tools.pages.commands import commands_page
+from tools.pages.findings import findings_page
 from tools.pages.levels import FEATURES, levels_table
 
 RULE = """\
@@ -51,3 +52,16 @@ def test_generated_command_reference_lists_arguments_and_options_but_no_deprecat
     [row] = [line for line in commands_page().splitlines() if line.startswith("| `rivven topic create` |")]
     assert "`NAME`" in row and "`--replication-factor`" in row
     assert "--replicas" not in row
+
+
+def test_findings_page_names_an_alert_only_for_what_its_rule_selects_from_the_gauge() -> None:
+    expression = (
+        """          expr: rivven_findings{severity="warning"} or rivven_findings{code="CHECK_FAILED"}\n"""
+    )
+    rows = [line.split(" | ") for line in findings_page(RULE + expression).splitlines() if line[:3] == "| `"]
+
+    alerting = [row for row in rows if "RivvenTired" in row[-1]]
+    warnings = [row for row in rows if row[1].startswith("warning") and row[-2] != "in the command"]
+    assert warnings
+    assert [row[0] for row in alerting if row not in warnings] == ["| `CHECK_FAILED`"]
+    assert all(row in alerting for row in warnings)
