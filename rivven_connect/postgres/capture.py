@@ -6,6 +6,7 @@ Terms:
   LSN that the source has last *confirmed*.
 - The *position* (`SourcePosition`) says what the topics already hold. `Outbox` stores it in a topic.
 - A table is *stale* if its topic may have missed changes, and then gets a new snapshot.
+- A *stopped* table is left out while the others go on: see `stopped_tables`.
 - *Suspects* are the rows that the broker refused in the last run. A dry run sends them alone and never
   commits, so that a lasting refusal does not fill the topics with aborted records at every retry.
 
@@ -34,17 +35,26 @@ from time import monotonic
 from typing import Any
 
 import psycopg2
+from confluent_kafka import KafkaException
 
 from rivven.telemetry.logs import get_logger
-from rivven_client.failures import NotAllowed
+from rivven_client.failures import ClientFailed, NotAllowed
 from rivven_connect.postgres.database import Database, SourceTable, lsn_of
 from rivven_connect.postgres.hosts import Primary
 from rivven_connect.postgres.names import matches
-from rivven_connect.postgres.outbox import Outbox, RowsRefused, SourcePosition, StopRequested, TableTopics
-from rivven_connect.postgres.settings import PostgresSettings, SourceStopped
+from rivven_connect.postgres.outbox import (
+    FollowedTable,
+    Outbox,
+    RowsRefused,
+    SourcePosition,
+    StopRequested,
+    TableTopics,
+)
+from rivven_connect.postgres.settings import PostgresSettings, SourceStopped, TableBlocked, TableStopped
 from rivven_connect.postgres.snapshot import Snapshot, Waiting
 from rivven_connect.postgres.standbys import absent_standby
 from rivven_connect.postgres.status import SnapshotProgress, SourceStatus
+from rivven_connect.postgres.stopped_tables import MISSED, StoppedTables, blocks_only
 from rivven_connect.postgres.stream import EPOCH_US, ChangeStream, StreamEnded, relation_of, rows_of, type_of
 from rivven_connect.postgres.tables import CatalogReading, FollowedTables
 from rivven_connect.postgres.timeline import RESTORED, check_end, check_origin, check_slot, origin_of
@@ -78,6 +88,12 @@ class NewRunNeeded(Exception):
     """Restarts the source from its stored position, although nothing has failed."""
 
 
+def _may_be_denial(failure: ClientFailed | KafkaException) -> bool:
+    """Whether a denied write can cause this failure. librdkafka then purges the transaction's records."""
+    code = failure.code if isinstance(failure, ClientFailed) else failure.args[0].name()
+    return code in ("TOPIC_AUTHORIZATION_FAILED", "_PURGE_QUEUE", "_PURGE_INFLIGHT", "_STATE")
+
+
 class Capture:
     """One run of a PostgreSQL source, which snapshots tables and streams their changes until it fails or
     stops.
@@ -107,6 +123,7 @@ class Capture:
         outbox: Outbox,
         stop: Event,
         status: SourceStatus,
+        stopped_tables: StoppedTables,
     ) -> None:
         self._name, self._settings, self._transforms = name, settings, transforms
         self._replication, self._catalog, self._outbox = replication, catalog, outbox
@@ -115,6 +132,9 @@ class Capture:
         self._split_s = min(SPLIT_S, settings.transaction_timeout_secs / 4)
         self._position = SourcePosition({})
         self._tables: dict[int, SourceTable] = {}
+        self._stopped = stopped_tables
+        self._left_out: dict[int, FollowedTable] = {}
+        """The stored state of the stopped tables, by OID."""
         self._topics: dict[str, TableTopics] = {}
         self._catalog_read_at = self._confirmed_at = 0.0
         self._relations: dict[int, tuple[bytes, list[Column]]] = {}
@@ -148,16 +168,46 @@ class Capture:
         """
         self._last_commit: int | None = None
 
+    def run(self, primary: Primary) -> None:
+        """Prepares and streams. A fault of one table ends the run, and the next one leaves that table out."""
+        try:
+            self.prepare(primary)
+            self.stream()
+        except TableStopped as stopped:
+            self._hold(stopped)
+            raise NewRunNeeded from None
+        except (ClientFailed, KafkaException) as failure:
+            if _may_be_denial(failure) and not all(
+                self._outbox.may_write(each.rows) for each in self._topics.values()
+            ):
+                raise NewRunNeeded from None  # `_make_topics` then stops the table.
+            raise
+
+    def _hold(self, stopped: TableStopped) -> None:
+        """Leaves a table out of the next runs, or raises `stopped` if the whole source must stop."""
+        followed = self._position.tables.get(stopped.table)
+        in_step = followed is not None and followed.complete and not followed.stale
+        if isinstance(stopped, TableBlocked) and self._settings.snapshot == "never" and in_step:
+            raise stopped
+        if not self._reading.found.topics.keys() - self._stopped.held.keys() - {stopped.table}:
+            raise stopped
+        self._stopped.hold(stopped)
+
+    def _show_stopped(self) -> None:
+        found, tables = self._reading.found, self._position.tables
+        repaired = {name for name, table in tables.items() if table.complete and not table.stale}
+        self._stopped.show(found.stopped, found.topics.keys() - repaired)
+
     def prepare(self, primary: Primary) -> None:
         """Creates the missing topics, publication and slot, and takes the snapshots that are due."""
         self._resume(primary)
         position = self._position
         followed = self._followed = FollowedTables(
-            self._name, self._settings, self._transforms, self._catalog, position
+            self._name, self._settings, self._transforms, self._catalog, position, self._stopped.held
         )
         if position.tables:  # Commit now: if the checks stop the source, the fix must show as a change.
             self._commit()
-        reading = followed.read_catalog()
+        self._reading = reading = followed.read_catalog()
         self._warn(reading)
         followed.forget_unselected(reading.found)
         self._make_topics(reading.found.topics)
@@ -184,14 +234,26 @@ class Capture:
         skipped = f"{self._settings.topic_prefix or self._name}.skipped"
         for name, topic in topics.items():
             skips = matches(self._settings.skip_bad_rows, name)
-            self._topics[name] = TableTopics(topic, skipped if skips else None)
-            self._outbox.make_topic(topic)
-            if not self._outbox.fetch_size_limit(topic) and skips:
-                raise SourceStopped(
-                    f"`skip_bad_rows` needs the size limit of {topic}; give the runner DESCRIBE_CONFIGS on it"
-                )
+            try:
+                with blocks_only(name):
+                    self._make_topic(topic, skips=skips)
+            except TableStopped as stopped:
+                self._hold(stopped)  # Go on, so that one run finds all such tables.
+            else:
+                self._topics[name] = TableTopics(topic, skipped if skips else None)
+        if self._topics.keys() != topics.keys():
+            raise NewRunNeeded
         if any(each.skipped for each in self._topics.values()):
             self._outbox.make_topic(skipped, 1, {"cleanup.policy": "delete"})
+
+    def _make_topic(self, topic: str, *, skips: bool) -> None:
+        self._outbox.make_topic(topic)
+        if not self._outbox.may_write(topic):
+            raise SourceStopped(f"the runner may not write to {topic}; let its user produce to that topic")
+        if not self._outbox.fetch_size_limit(topic) and skips:
+            raise SourceStopped(
+                f"`skip_bad_rows` needs the size limit of {topic}; give the runner DESCRIBE_CONFIGS on it"
+            )
 
     def _make_slot(self) -> int:
         if (slot := self._catalog.slot(self._slot)) is not None:
@@ -246,10 +308,15 @@ class Capture:
         self._followed.compare(reading)
         self._reading, self._catalog_read_at, self._status.end_lsn = reading, monotonic(), reading.lsn
         self._tables = {table.oid: table for table in reading.found.tables}
+        stored = self._position.tables
+        self._left_out = {stored[name].oid: stored[name] for name in reading.found.stopped if name in stored}
+        self._show_stopped()
 
     def _refresh_catalog(self) -> None:
         if self._in_snapshot:  # The query could block behind an ALTER TABLE that waits for our snapshot.
             raise StreamEnded("a table was altered while a snapshot began")
+        if self._stopped.release_if_due():
+            raise NewRunNeeded
         reading = self._followed.read_catalog()
         if (
             reading.found.sets_tables
@@ -270,6 +337,7 @@ class Capture:
         """
         for table in tables:
             self._check_fits(table)
+            self._catalog.check_readable(table)
         self._status.enter("snapshot")
         self._in_snapshot = True
         with closing(Snapshot(self._settings, self._outbox, self._stop)) as snapshot:
@@ -285,9 +353,10 @@ class Capture:
                     _log.info("the source takes a snapshot", table=table.name)
                     estimate = self._catalog.estimated_rows(table)
                     self._status.snapshot = SnapshotProgress(table.name, 0, estimate, len(tables) - done)
-                    with self._record_refused_rows(table.name):
+                    with blocks_only(table.name), self._record_refused_rows(table.name):
                         self._copy(snapshot, table, self._status.snapshot)
         self._in_snapshot = False
+        self._show_stopped()
 
     @contextmanager
     def _keep_stream_alive(self, snapshot: Snapshot, streaming: bool) -> Iterator[None]:
@@ -319,6 +388,9 @@ class Capture:
             position = self._outbox.abort()
             position.suspects[where] = refused.marks
             self._outbox.commit(position)
+            for name, topics in self._topics.items():
+                if topics.rows == refused.topic:
+                    raise TableBlocked(name, str(refused)) from None
             raise SourceStopped(str(refused)) from None
 
     def _copy(self, snapshot: Snapshot, table: SourceTable, progress: SnapshotProgress) -> None:
@@ -365,9 +437,10 @@ class Capture:
     def _check_fits(self, table: SourceTable) -> None:
         limit_s = self._settings.transaction_timeout_secs
         if self._settings.snapshot != "chunked" and limit_s <= self._position.outlasted.get(table.name, 0):
-            raise SourceStopped(
+            raise TableBlocked(
+                table.name,
                 f"the snapshot of {table.name} does not fit into a transaction of {limit_s} s; set "
-                "`snapshot: chunked`, or raise transaction_timeout_secs"
+                "`snapshot: chunked`, or raise transaction_timeout_secs",
             )
 
     def _should_split_transaction(self) -> bool:
@@ -419,7 +492,7 @@ class Capture:
         """Takes a new snapshot of each table whose topic may no longer match the table's rows."""
         self._due = None
         self._followed.find_gaps(reading)
-        if any(table.stale for table in self._position.tables.values()):
+        if any(self._position.tables[name].stale for name in reading.found.topics):
             self._commit()
             self._refresh_catalog()
             stale = [table for table in self._reading.found.tables if self._position.tables[table.name].stale]
@@ -518,7 +591,11 @@ class Capture:
     def _send(self, oid: int, op: str, lsn: int, before: list[Any] | None, after: list[Any] | None) -> None:
         """Writes a change to its table's topic. `op` is c, u, d or t: create, update, delete, truncate."""
         self._root = None
-        if (table := self._tables.get(oid)) is None or self._transaction is None:
+        if self._transaction is None:
+            return
+        if (table := self._tables.get(oid)) is None:
+            if (left_out := self._left_out.get(oid)) and self._transaction[0] >= left_out.lsn:
+                left_out.stale = MISSED
             return
         followed, (commit, at_us, txid) = self._position.tables[table.name], self._transaction
         mark = f"{commit} {lsn}"
@@ -530,7 +607,8 @@ class Capture:
             if self._settings.skip_truncates:
                 return
         if oid not in self._writers:
-            self._writers[oid] = self._writer(table, txid)
+            # After a gap, the topic gets nothing until the snapshot that closes it.
+            self._writers[oid] = None if followed.stale == MISSED else self._writer(table, txid)
         writer = self._writers[oid]
         if writer is None or (self._suspects is not None and mark not in self._suspects):
             return
@@ -578,5 +656,6 @@ class Capture:
             for index, column in enumerate(columns)
             if (labels := table.types.labels.get(column.type_oid))
         ]
-        envelope = self._followed.envelope_at_change(table, replica_identity, columns, txid)
+        with blocks_only(table.name):
+            envelope = self._followed.envelope_at_change(table, replica_identity, columns, txid)
         return TableWriter(envelope, self._topics[table.name], self._outbox) if envelope else None

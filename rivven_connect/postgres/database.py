@@ -19,7 +19,7 @@ from psycopg2.extras import LogicalReplicationConnection
 
 from rivven.telemetry.logs import get_logger
 from rivven_connect.postgres.names import name_of, parts_of, quoted
-from rivven_connect.postgres.settings import PostgresSettings, SourceStopped
+from rivven_connect.postgres.settings import PostgresSettings, SourceStopped, TableStopped
 from rivven_connect.postgres.values import SESSION, Column, Damaged
 
 START_OVER = "to start over with a new snapshot, drop the slot and delete the topic of the source's position"
@@ -186,7 +186,7 @@ _ESCAPE = re.compile(r"\\(.)")
 _ESCAPED = {"b": "\b", "f": "\f", "n": "\n", "r": "\r", "t": "\t", "v": "\v", "\\": "\\"}
 
 
-class Harmful(SourceStopped):
+class Harmful(TableStopped):
     """Publishing this table would make PostgreSQL refuse the application's UPDATE and DELETE on it."""
 
 
@@ -288,8 +288,8 @@ class Publication(NamedTuple):
         return self.rows and (self.truncates or not truncates)
 
 
-def _key_of(root: _Relation, version: int) -> list[str]:
-    """Returns the columns of the primary key, or else of the replica identity index. Raises SourceStopped."""
+def _key_of(table: str, root: _Relation, version: int) -> list[str]:
+    """Returns the columns of the primary key, or else of the replica identity index. Raises TableStopped."""
     fault = None
     for index in sorted(root.indexes, reverse=True):
         if not index.immediate:
@@ -304,24 +304,27 @@ def _key_of(root: _Relation, version: int) -> list[str]:
     if fault:
         # A deferrable primary key is no replica identity.
         harmful = root.identity == "d" and not all(index.immediate for index in root.indexes)
-        raise (Harmful if harmful else SourceStopped)(
+        raise (Harmful if harmful else TableStopped)(
+            table,
             f"the key of {root.sql} {fault}, or key the records by a unique index on ordinary NOT NULL "
-            f"columns: ALTER TABLE {root.sql} REPLICA IDENTITY USING INDEX ..."
+            f"columns: ALTER TABLE {root.sql} REPLICA IDENTITY USING INDEX ...",
         )
     return []
 
 
 def _identity_of(table: str, leaf: _Relation, key: list[str], version: int) -> list[str]:
-    """Checks a relation's replica identity, and returns its generated columns. Raises SourceStopped."""
+    """Checks a relation's replica identity, and returns its generated columns. Raises TableStopped."""
     if leaf.kind != "r":
-        raise SourceStopped(
+        raise TableStopped(
+            table,
             f"{leaf.sql} is a foreign partition of {table}, and PostgreSQL streams none of its changes; "
-            "detach it, or list the other partitions in `tables`"
+            "detach it, or list the other partitions in `tables`",
         )
     if leaf.persistence != "p":
-        raise SourceStopped(
+        raise TableStopped(
+            table,
             f"{leaf.sql} is unlogged, so PostgreSQL streams none of its changes; leave {table} out, or run: "
-            f"ALTER TABLE {leaf.sql} SET LOGGED"
+            f"ALTER TABLE {leaf.sql} SET LOGGED",
         )
     columns = list(leaf.generated)
     # The identity is FULL (f), the primary key (d), an index (i) or nothing (n). Unless it is FULL, a delete
@@ -335,14 +338,16 @@ def _identity_of(table: str, leaf: _Relation, key: list[str], version: int) -> l
                 "DELETE on a published table without one; give it a primary key as its identity, or run "
                 f"ALTER TABLE {leaf.sql} REPLICA IDENTITY FULL"
             )
-            raise SourceStopped(line) if columns else Harmful(line)
+            raise TableStopped(table, line) if columns else Harmful(table, line)
         if not key:
-            raise SourceStopped(
+            raise TableStopped(
+                table,
                 f"{table} has no key, so its records need the whole old rows of its partitions; give it a "
-                f"primary key, or run: ALTER TABLE {leaf.sql} REPLICA IDENTITY FULL"
+                f"primary key, or run: ALTER TABLE {leaf.sql} REPLICA IDENTITY FULL",
             )
     if virtual := [name for name in columns if leaf.generated.get(name) == "v"]:
         raise Harmful(
+            table,
             f"the replica identity of {leaf.sql} has the virtual column {virtual[0]}, and PostgreSQL refuses "
             "UPDATE and DELETE on such a table once it is published; give it a primary key, and run: "
             f"ALTER TABLE {leaf.sql} REPLICA IDENTITY DEFAULT",
@@ -483,7 +488,7 @@ class Database:
         return [name_of(*row) for row in self.ask(_NAMES)]
 
     def table(self, name: str) -> SourceTable:
-        """Describes a table. Raises SourceStopped if it is missing, has an unusable key, or is unsafe."""
+        """Describes a table. Raises TableStopped if it is missing, has an unusable key, or is unsafe."""
         tree = [
             _Relation._make(
                 (*row[:5], Leaf(*row[5:9]), [*map(_KeyIndex._make, row[9] or [])], row[10] or {}, *row[11:])
@@ -491,13 +496,14 @@ class Database:
             for row in self.ask(_TREE, *parts_of(name))
         ]
         if not tree:
-            raise SourceStopped(
+            raise TableStopped(
+                name,
                 f"there is no table {name}; names are case sensitive, and if it was renamed or dropped, "
-                "change `tables`"
+                "change `tables`",
             )
         # A partitioned table (p) stores no rows. An ordinary table is both the root and the only leaf.
         root, leaves = tree[0], [each for each in tree if each.kind != "p"]
-        key = _key_of(root, self.version)
+        key = _key_of(name, root, self.version)
         generated = [column for leaf in leaves for column in _identity_of(name, leaf, key, self.version)]
         # Records have a generated column only if it is part of the key.
         left_out = [column for column in root.generated if column not in key]
@@ -531,6 +537,12 @@ class Database:
             ],
         )
 
+    def column_names(self, table: str) -> list[str]:
+        """Returns the columns of a table, even of one that `table` refuses. Empty if it is missing."""
+        return [
+            row[0] for root in self.ask(_TREE, *parts_of(table))[:1] for row in self.ask(_COLUMNS, root[0])
+        ]
+
     def user_types(self, type_oids: Sequence[int]) -> UserTypes:
         types = UserTypes({}, {})
         if own := [oid for oid in type_oids if oid >= _FIRST_USER_OID]:
@@ -541,7 +553,7 @@ class Database:
         return types
 
     def check_readable(self, table: SourceTable) -> None:
-        """Raises SourceStopped if the user may not read all rows, so that no slot is created in vain."""
+        """Raises TableStopped if the user may not read all rows, so that no slot is created in vain."""
         ((user, schema, rows, policy),) = self.ask(
             "select quote_ident(current_user), has_schema_privilege(relnamespace, 'usage'), "
             "has_table_privilege(oid, 'select'), row_security_active(oid) from pg_class where oid = %s",
@@ -549,14 +561,16 @@ class Database:
         ) or [("", True, True, False)]
         if not schema or not rows:
             usage = f"grant usage on schema {quoted(parts_of(table.name)[0])} to {user}; "
-            raise SourceStopped(
+            raise TableStopped(
+                table.name,
                 f"the user may not read {table.name}; let its owner run: {'' if schema else usage}"
-                f"grant select on {table.sql.removeprefix('only ')} to {user}"
+                f"grant select on {table.sql.removeprefix('only ')} to {user}",
             )
         if policy:
-            raise SourceStopped(
+            raise TableStopped(
+                table.name,
                 f"row-level security hides rows of {table.name}; let a superuser run: "
-                f"alter user {user} bypassrls"
+                f"alter user {user} bypassrls",
             )
 
     def publication(self, name: str) -> Publication | None:

@@ -60,6 +60,8 @@ def _run_checks(name: str, source: SourceEntry, admin: Admin | None) -> Iterator
         for table in found.tables:
             followed.envelope(table)  # A masked key may need `token_key`.
             yield "ok", f"{table.name} goes to the topic {found.topics[table.name]}"
+        for stopped, reason in found.stopped.items():
+            yield "warning", f"the source leaves out {stopped}: {reason}"
         for warning in found.warnings:
             yield "warning", warning
         if found.sets_tables or found.sets_options:

@@ -11,6 +11,7 @@ raises that failure before anything is committed.
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator, Mapping
+from concurrent.futures import Future
 from contextlib import closing, suppress
 from functools import partial
 from threading import Event
@@ -19,9 +20,15 @@ from typing import NamedTuple
 
 import msgspec
 from confluent_kafka import OFFSET_BEGINNING, Consumer, KafkaError, KafkaException, Message, TopicPartition
-from confluent_kafka.admin import OffsetSpec
+from confluent_kafka.admin import AclOperation, AdminClient, OffsetSpec, TopicDescription
 
-from rivven_client.admin.topics import create_topic, offsets_at, partition_numbers, topic_settings
+from rivven_client.admin.topics import (
+    create_topic,
+    offsets_at,
+    partition_numbers,
+    select_topic,
+    topic_settings,
+)
 from rivven_client.connection import Connection
 from rivven_client.failure_codes import FailureCode
 from rivven_client.failures import ClientFailed, FailureKind, Unavailable, from_kafka_error
@@ -133,8 +140,9 @@ class TableTopics(NamedTuple):
 class RowsRefused(SourceStopped):
     """A row cannot be written to its topic. `marks` has the ids of the rows that may be the cause."""
 
-    def __init__(self, line: str, marks: list[str]) -> None:
+    def __init__(self, line: str, marks: list[str], topic: str) -> None:
         super().__init__(line)
+        self.topic = topic
         self.marks = [mark for mark in dict.fromkeys(marks) if mark][:_SUSPECTS_MAX]
 
 
@@ -201,6 +209,20 @@ class Outbox:
                 ) from None
             if failure.kind is not FailureKind.EXISTS:
                 raise
+
+    def may_write(self, topic: str) -> bool:
+        """Asks the broker, because a denied write fails the whole transaction without naming its topic."""
+
+        def ask(admin: AdminClient) -> Future[TopicDescription]:
+            return admin.describe_topics(select_topic(topic), include_authorized_operations=True)[topic]
+
+        try:
+            allowed = self._connection.read(ask, topic).authorized_operations
+        except ClientFailed as failure:
+            if failure.kind not in (FailureKind.DENIED, FailureKind.NOT_FOUND):
+                raise
+            return failure.kind is FailureKind.NOT_FOUND  # A new topic may be unknown for a moment.
+        return allowed is None or AclOperation.WRITE in allowed
 
     def fetch_size_limit(self, topic: str) -> bool:
         """Fetches the topic's `max.message.bytes`. Returns False if the runner may not describe it."""
@@ -380,10 +402,11 @@ class Outbox:
                     f"a row is too large for {topic}; raise the topic's max.message.bytes, or add its table "
                     "to `skip_bad_rows`",
                     self._refused,
+                    topic,
                 )
             if error.name() in _REFUSED:
                 line = f"{topic} refuses a record: {error.str()}; see its rules and settings"
-                raise RowsRefused(line, self._refused)
+                raise RowsRefused(line, self._refused, topic)
             raise from_kafka_error(error, topic)
         if self._stop.is_set():
             raise StopRequested

@@ -19,6 +19,21 @@ class SourceStopped(Exception):
         super().__init__(line.replace("\n", "\\n").replace("\r", "\\r"))  # Table names may contain newlines.
 
 
+class TableStopped(SourceStopped):
+    """One table cannot be followed. The source stops only if it has no other table (`stopped_tables`)."""
+
+    def __init__(self, table: str, line: str) -> None:
+        super().__init__(line)
+        self.table = table
+
+
+class TableBlocked(TableStopped):
+    """A table's changes cannot be written now, but could be once an operator has acted.
+
+    With `snapshot: never` nothing would replace them, so the whole source stops and keeps its position.
+    """
+
+
 class PostgresTls(Struct, frozen=True, forbid_unknown_fields=True):
     """How the connections to the database are protected. The modes are those of libpq."""
 
@@ -98,6 +113,15 @@ class PostgresSettings(Struct, frozen=True, forbid_unknown_fields=True):
     def at(self, host: str) -> PostgresSettings:
         """Returns these settings with only one of `hosts`, as a connection needs them."""
         return replace(self, host=host)
+
+    def names_outright(self, table: str) -> bool:
+        """Whether `tables` has this table's name, and not merely a pattern that matches it."""
+        return matches((entry for entry in self.tables if not is_pattern(entry)), table)
+
+    def selects(self, table: str) -> bool:
+        if self.names_outright(table):
+            return True
+        return matches(self.tables, table) and not matches(self.exclude_tables, table)
 
     def request_for(self, table: str) -> str | None:
         """Returns the label of the first `resnapshot` entry that matches the table, or None."""

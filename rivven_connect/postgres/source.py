@@ -21,6 +21,7 @@ from rivven_connect.postgres.hosts import primary_of, watch_for_promotion
 from rivven_connect.postgres.outbox import Outbox, StopRequested
 from rivven_connect.postgres.settings import SourceStopped
 from rivven_connect.postgres.status import SourceStatus
+from rivven_connect.postgres.stopped_tables import StoppedTables
 from rivven_connect.postgres.stream import StreamEnded
 
 if TYPE_CHECKING:
@@ -55,10 +56,11 @@ def run(
 
 def _run(name: str, source: SourceEntry, connection: Connection, stop: Event, status: SourceStatus) -> None:
     pause_s, told = PAUSE_S, ""
+    stopped_tables = StoppedTables(status)
     while not stop.is_set():
         try:
             connection.refresh()
-            _capture(name, source, connection, stop, status)
+            _capture(name, source, connection, stop, status, stopped_tables)
         except StopRequested:
             return
         except NewRunNeeded:
@@ -75,7 +77,12 @@ def _run(name: str, source: SourceEntry, connection: Connection, stop: Event, st
 
 
 def _capture(
-    name: str, source: SourceEntry, connection: Connection, stop: Event, status: SourceStatus
+    name: str,
+    source: SourceEntry,
+    connection: Connection,
+    stop: Event,
+    status: SourceStatus,
+    stopped_tables: StoppedTables,
 ) -> None:
     """Makes one run of the source: finds the primary, waits for the source's lock, and captures changes."""
     primary = primary_of(source.config)
@@ -107,9 +114,9 @@ def _capture(
                 outbox=outbox,
                 stop=stop,
                 status=status,
+                stopped_tables=stopped_tables,
             )
-            capture.prepare(primary)
-            capture.stream()
+            capture.run(primary)
 
 
 def describe_outage(error: Exception) -> str:

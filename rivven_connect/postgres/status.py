@@ -35,6 +35,8 @@ class SourceStatus(Struct):
     """The end of the database's write-ahead log when the source last checked."""
     behind_since_us: int | None = None
     """The commit time of the transaction that the source read last. None once it has caught up."""
+    stopped_tables: dict[str, str] = {}
+    """The tables that the source leaves out while the others go on, each with the reason."""
 
     def enter(self, state: SourceState, reason: str | None = None, waits_for: str | None = None) -> None:
         self.state, self.reason, self.waits_for, self.snapshot = state, reason, waits_for, None

@@ -9,7 +9,7 @@ A table whose topic may no longer match its rows is marked *stale*, and `capture
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Iterable, Mapping
 from contextlib import suppress
 from typing import Any, NamedTuple
 
@@ -20,7 +20,8 @@ from rivven_connect.postgres.database import START_OVER, Database, Harmful, Sour
 from rivven_connect.postgres.envelope import Envelope
 from rivven_connect.postgres.names import parts_of
 from rivven_connect.postgres.outbox import FollowedTable, SourcePosition
-from rivven_connect.postgres.settings import PostgresSettings, SourceStopped
+from rivven_connect.postgres.settings import PostgresSettings, SourceStopped, TableBlocked, TableStopped
+from rivven_connect.postgres.stopped_tables import MISSED
 from rivven_connect.postgres.unstreamed_changes import (
     has_altered_type,
     leaves_of,
@@ -56,7 +57,9 @@ class FollowedTables:
         transforms: list[dict[str, Any]],
         catalog: Database,
         position: SourcePosition,
+        held: Mapping[str, str] = {},
     ) -> None:
+        self._held = held
         self._name, self._settings, self._catalog, self._position = name, settings, catalog, position
         self._publication = settings.publication_of(name)
         self._transforms = transforms
@@ -75,15 +78,18 @@ class FollowedTables:
         if self._position.lsn and catalog.publication(self._publication) is None:
             raise SourceStopped(f"the publication {self._publication} is gone; {START_OVER}")
         horizon = catalog.oldest_running_txid()
+        known = {name: followed.masked.values() for name, followed in self._position.tables.items()}
         try:
-            found = check_database(self._name, self._settings, self._configured, catalog)
+            found = check_database(self._name, self._settings, self._configured, catalog, known, self._held)
         except SourceStopped:
             self._withdraw_harmful()
             raise
+        if found.stopped:
+            self._withdraw_harmful(but=found.topics)
         memberships = {table.name: catalog.membership(self._publication, table.oid) for table in found.tables}
         return CatalogReading(found, memberships, horizon, catalog.log_end())
 
-    def _withdraw_harmful(self) -> None:
+    def _withdraw_harmful(self, but: Iterable[str] = ()) -> None:
         """Removes the tables that have lost their replica identity from the publication.
 
         Otherwise PostgreSQL would refuse the application's UPDATE and DELETE on them.
@@ -91,7 +97,7 @@ class FollowedTables:
         catalog, publication = self._catalog, self._catalog.publication(self._publication)
         if self._settings.publication is not None or publication is None or not publication.owned:
             return
-        for name in catalog.published_tables(self._publication) or ():
+        for name in (catalog.published_tables(self._publication) or {}).keys() - but:
             with suppress(SourceStopped):
                 try:
                     catalog.table(name)
@@ -107,16 +113,18 @@ class FollowedTables:
             catalog.ask(catalog.publication_options_sql(self._publication))
             if before and before.publishes(truncates=not self._settings.skip_truncates):
                 for name, followed in self._position.tables.items():  # No change was missed.
-                    if followed.membership == reading.memberships[name]:
+                    if followed.membership == reading.memberships.get(name):
                         followed.membership = catalog.membership(self._publication, followed.oid)
         if found.sets_tables:
-            catalog.publish(self._publication, found.tables, exists=found.has_publication)
+            catalog.publish(self._publication, found.to_publish, exists=found.has_publication)
         return self.read_catalog() if found.sets_options or found.sets_tables else reading
 
     def forget_unselected(self, found: Findings) -> None:
         """Forgets the stored state of tables that are no longer selected, or whose topic has changed."""
         position = self._position
         for name, followed in list(position.tables.items()):
+            if name in found.stopped:
+                continue
             if name not in found.topics or (followed.topic or found.topics[name]) != found.topics[name]:
                 _log.info("the source no longer writes a table to its topic", table=name)
                 del position.tables[name]
@@ -157,7 +165,9 @@ class FollowedTables:
                 continue
             anew = f"for a new snapshot of it, give {table.name} a new label in `resnapshot`"
             if followed.oid != table.oid:
-                raise SourceStopped(f"{table.name} was replaced by another table; {anew}")
+                raise TableStopped(table.name, f"{table.name} was replaced by another table; {anew}")
+            if never and followed.stale == MISSED:
+                raise TableStopped(table.name, f"{table.name} missed changes while it was stopped; {anew}")
             self.compare_types(table.name, table.types)
             if followed.leaves is None:  # Older positions lack these fields.
                 followed.leaves, followed.horizon = leaves_of(table), reading.horizon
@@ -165,7 +175,7 @@ class FollowedTables:
             if followed.membership != reading.memberships[table.name]:
                 reason = f"the publication {self._publication} was altered"
                 if never:
-                    raise SourceStopped(f"{reason}, so changes may be missing; {anew}")
+                    raise TableStopped(table.name, f"{reason}, so changes may be missing; {anew}")
                 self.mark_stale(table.name, reason)
             elif not never and (followed.key, followed.constraint) != (table.key, table.constraint[0]):
                 self.mark_stale(table.name, "its key has changed")
@@ -238,15 +248,15 @@ class FollowedTables:
         return new
 
     def _note_columns(self, table: SourceTable, followed: FollowedTable) -> None:
-        """Raises SourceStopped if a masked column was renamed, as its old name may exist in another table."""
+        """Raises TableBlocked if a masked column was renamed, as its old name may exist in another table."""
 
         def is_masked(column: str) -> bool:
             return not set(self._fields) <= set(self._masking.unknown_fields([column]))
 
         for number, old in followed.masked.items():
             if (new := table.names.get(number)) and is_masked(old) and not is_masked(new):
-                raise SourceStopped(
-                    f"the masked column {old} of {table.name} is now {new}; add it to `fields`"
+                raise TableBlocked(
+                    table.name, f"the masked column {old} of {table.name} is now {new}; add it to `fields`"
                 )
         followed.masked = {number: name for number, name in table.names.items() if is_masked(name)}
         if followed.masked or followed.known:

@@ -54,10 +54,12 @@ class TableWriter:
 
     def _refuse(self, mark: str, fault: Unwritable) -> None:
         if not isinstance(fault, BadRow):
-            raise RowsRefused(str(fault), [mark]) from None
+            raise RowsRefused(str(fault), [mark], self.topics.rows) from None
         if self.topics.skipped is None:
             raise RowsRefused(
-                f"{fault}; {fault.advice}, or add {self.envelope.table} to `skip_bad_rows`", [mark]
+                f"{fault}; {fault.advice}, or add {self.envelope.table} to `skip_bad_rows`",
+                [mark],
+                self.topics.rows,
             ) from None
 
     def _records_without_old_row(

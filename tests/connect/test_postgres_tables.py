@@ -1,0 +1,169 @@
+"""Tables that are unfit or new, beside others that go on, on a real PostgreSQL and a real broker."""
+
+import pytest
+
+from rivven_client.admin.topics import alter_topic, create_topic
+from rivven_connect.postgres import capture, stopped_tables
+from tests.connect.changes import brief
+from tests.connect.postgres import PASSWORD, Postgres
+from tests.connect.shop import Shop, line_of
+from tests.shipped.connection import Account
+from tests.shipped.plain_logins import PlainLoginBroker
+from tests.shipped.tenants import admin_of
+from tests.shipped.waiting import until
+
+pytestmark = pytest.mark.slow
+
+NOTES = "create table notes (id int primary key, note text); insert into notes values (1, 'a'), (2, 'b')"
+
+
+@pytest.fixture(scope="module")
+def postgres():
+    with Postgres() as server:
+        yield server
+
+
+@pytest.fixture(scope="module")
+def broker(tmp_path_factory):
+    settings = {"auto.create.topics.enable": False, "num.partitions": 1}
+    with PlainLoginBroker(tmp_path_factory.mktemp("broker"), settings=settings).unharmed() as started:
+        yield started
+
+
+@pytest.fixture(autouse=True)
+def quick(monkeypatch):
+    monkeypatch.setattr(capture, "CATALOG_S", 0.2)
+    monkeypatch.setattr(capture, "IDLE_S", 0.2)
+    monkeypatch.setattr(stopped_tables, "RETRY_S", 1)
+
+
+@pytest.fixture
+def shop(postgres, broker):
+    return Shop(postgres, broker)
+
+
+def wait(shop, condition):
+    return until(
+        lambda: shop.source.result() if shop.source.done() else condition(), 60, lambda: str(shop.status)
+    )
+
+
+def is_stopped(shop, words, table="public.notes"):
+    wait(shop, lambda: words in shop.status.stopped_tables.get(table, ""))
+
+
+def orders_go_on(shop):
+    shop.sql("insert into orders select count(*) from orders")
+    shop.agrees()
+
+
+def is_repaired(shop):
+    shop.agrees("notes")
+    wait(shop, lambda: not shop.status.stopped_tables)
+
+
+def test_keyless_table_under_a_pattern_stays_writable_and_stops_no_other(shop):
+    shop.sql("create table notes (id int); insert into notes values (1), (2)")
+    with shop.streaming("*"):
+        is_stopped(shop, "no replica identity")
+        shop.sql("delete from notes where id = 1")
+        orders_go_on(shop)
+        shop.sql("alter table notes add primary key (id)")
+        is_repaired(shop)
+        shop.sql("alter table notes drop constraint notes_pkey")
+        is_stopped(shop, "no replica identity")
+        shop.sql("update notes set id = 3")
+        orders_go_on(shop)
+        shop.sql("alter table notes add primary key (id)")
+        is_repaired(shop)
+
+
+@pytest.mark.nightly
+@pytest.mark.parametrize(
+    ("fault", "words", "remedy"),
+    [
+        ("revoke select on notes from {}", "may not read", "grant select on notes to {}"),
+        ("alter table notes enable row level security", "row-level security", "alter user {} bypassrls"),
+        ("alter publication p drop table notes", "lacks changes", "alter publication p add table notes"),
+        ("alter table notes set schema s", "there is no table", "alter table s.notes set schema public"),
+    ],
+)
+def test_named_table_that_becomes_unfit_is_stopped_across_a_restart_and_repaired(shop, fault, words, remedy):
+    shop.sql(f"{NOTES}; create schema s; create publication p for table orders, notes")
+    shop.sql(f"create user {shop.name} replication password %s", PASSWORD)
+    shop.sql(f"grant select on orders, notes to {shop.name}")
+    options = {"user": shop.name, "publication": "p"}
+    with shop.streaming("orders", "notes", **options):
+        shop.sql(fault.format(shop.name))
+        is_stopped(shop, words)
+        shop.sql("set search_path = public, s; delete from notes where id = 1")
+        orders_go_on(shop)
+    with shop.streaming("orders", "notes", **options):
+        is_stopped(shop, words)
+        shop.sql(remedy.format(shop.name))
+        is_repaired(shop)
+
+
+def test_table_whose_topic_refuses_a_row_is_stopped_and_repaired(shop):
+    topic = f"{shop.name}.public.notes"
+    create_topic(shop.connection(), topic, 1, {"max.message.bytes": "10000"}, validate_only=False)
+    shop.sql(NOTES)
+    with shop.streaming("orders", "notes"):
+        shop.sql("insert into notes values (3, repeat('x', 20000)); delete from notes where id = 1")
+        is_stopped(shop, "too large")
+        orders_go_on(shop)
+        alter_topic(shop.connection(), topic, {"max.message.bytes": "100000"}, [])
+        is_repaired(shop)
+
+
+@pytest.mark.nightly
+def test_table_whose_topic_may_no_longer_be_written_is_stopped_and_repaired(shop):
+    account, topic = Account(shop.name, "A long password 4 the runner"), f"topic:{shop.name}.public"
+    rights = {f"topic:connect.{shop.name}.position": ["create", "produce", "consume"]}
+    rights |= {f"transactional-id:connect.{shop.name}": ["produce"], f"{topic}.*": ["create", "consume"]}
+    shop.sql(NOTES)
+    with admin_of(shop.broker) as admin:
+        admin.put_user(account.user, account.password)
+        admin.create_role(shop.name, rights | {f"{topic}.orders": ["produce"]})
+        admin.create_role(f"{shop.name}-notes", {f"{topic}.notes": ["produce"]})
+        for role in (shop.name, f"{shop.name}-notes"):
+            admin.grant(role, f"user:{account.user}")
+        with shop.streaming("*", account=account):
+            admin.revoke(f"{shop.name}-notes", f"user:{account.user}")
+            shop.sql("insert into orders values (0); delete from notes where id = 1")
+            is_stopped(shop, "may not write")
+            orders_go_on(shop)
+            admin.grant(f"{shop.name}-notes", f"user:{account.user}")
+            is_repaired(shop)
+
+
+@pytest.mark.nightly
+def test_new_table_does_not_take_the_topic_of_a_followed_one(shop):
+    shop.sql("create table a_b (id int primary key)")
+    with shop.streaming("*"):
+        shop.sql('create table "a b" (id int primary key); insert into "a b" values (1)')
+        is_stopped(shop, "collides", "public.a b")
+        shop.sql("insert into a_b values (2)")
+        shop.agrees("a_b")
+
+
+@pytest.mark.nightly
+def test_without_snapshots_a_refused_row_loses_nothing_and_a_gap_needs_a_label(shop):
+    topic = f"{shop.name}.public.notes"
+    create_topic(shop.connection(), topic, 1, {"max.message.bytes": "10000"}, validate_only=False)
+    shop.sql(f"{NOTES}; create publication p for all tables")
+    options = {"snapshot": "never", "publication": "p"}
+    with shop.streaming("*", **options) as source:
+        shop.sql("insert into notes values (3, repeat('x', 20000))")
+        assert "too large" in line_of(source)
+    alter_topic(shop.connection(), topic, {"max.message.bytes": "100000"}, [])
+    with shop.streaming("*", **options):
+        assert [op for op, _ in brief(shop.read(3, "notes"))] == ["c"]
+        shop.sql("alter table notes drop constraint notes_pkey; insert into notes values (4)")
+        is_stopped(shop, "no replica identity")
+        orders_go_on(shop)
+        shop.sql("alter table notes add primary key (id)")
+        is_stopped(shop, "`resnapshot`")
+        orders_go_on(shop)
+    with shop.streaming("*", resnapshot={"notes": 1}, **options):
+        is_repaired(shop)
