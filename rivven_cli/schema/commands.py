@@ -116,7 +116,7 @@ def versions(session: CliSession, subject: str, deleted: bool, context: str, out
 @output_option
 @pass_session
 def contexts(session: CliSession, output: str) -> None:
-    """List contexts. Each has subjects and ids of its own."""
+    """List contexts. Each has subjects of its own."""
     show_rows(output, [{"context": name} for name in session.registry.contexts()], ("context",))
 
 

@@ -49,6 +49,15 @@ class RegistryHttp(httpx.Client):
         answer = self.ask("POST", f"/subjects/{subject}/versions", {"schema": schema, **members})
         return answer if isinstance(answer, str) else answer["id"]
 
+    def import_schema(self, subject, schema, schema_id, **members):
+        """Registers a schema under a chosen id. The whole answer, or the refusal."""
+        assert self.ask("PUT", f"/mode/{subject}", {"mode": "IMPORT"}, force=True) == {"mode": "IMPORT"}
+        answer = self.ask(
+            "POST", f"/subjects/{subject}/versions", {"schema": schema, "id": schema_id, **members}
+        )
+        self.delete(f"/mode/{subject}").raise_for_status()
+        return answer
+
 
 def confluent_client(broker, account=None, url=None):
     from confluent_kafka.schema_registry import SchemaRegistryClient

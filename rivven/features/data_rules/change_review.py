@@ -33,7 +33,6 @@ from rivven.cluster.metadata.registry.records import (
     RegistryCommand,
     RegistryRefusal,
     SchemaRetired,
-    SubjectVersion,
 )
 from rivven.cluster.metadata.registry.subjects import Subjects
 from rivven.cluster.metadata.topic_settings import TAKES_DEAD_LETTERS, running_config
@@ -50,9 +49,9 @@ from rivven.features.data_rules.schema_changes import (
     add_dependent_subjects,
     find_changed_subjects,
     find_new_record_types,
-    find_rival_subjects,
     lists_subject,
     named_topic,
+    touches_shared_id,
 )
 from rivven.features.data_rules.stored_keys import find_last_change_ms, key_form, key_masks, masking_patterns
 from rivven.features.data_rules.unmatched_mask_warnings import TOPICS_MAX
@@ -65,6 +64,7 @@ from rivven.workers.pool import WorkerPool
 
 _FINDINGS_KEPT: Final = 20
 _UNSEEN: Final = "a topic that you may not describe"
+_MORE_WITHHELD: Final = "masks may withhold records of further topics, which `rivven doctor` looks for"
 _NO_TOMBSTONES: Final = "so a tombstone would not delete the earlier records of its key"
 _CURE_FOR_CLEAR_KEYS: Final = "give it `key: clear`, or copy the records to a new topic"
 # A copy of tokens would be as far from the producers' keys as the tokens are.
@@ -132,9 +132,8 @@ class ChangeReview:
         subjects = add_dependent_subjects(registry, changed)
         if not changed:
             return verdict
-        record_types = find_new_record_types(registry, events)
+        others = await self._find_topics_of_any_name(registry, events)  # Before a pause outdates the events.
         topics = dict.fromkeys(await self._find_masked_topics(subjects))
-        others = await self._find_topics_of_record_types(registry, record_types)
         if not topics and not others:
             return verdict
         change = RegistryChange(*self._decide(command, now_ms))  # The registry may have changed meanwhile.
@@ -180,21 +179,22 @@ class ChangeReview:
     def _is_masked(self, stored: str) -> bool:
         return any(isinstance(rule.config, MaskField) for rule in self._image.rules_covering(stored))
 
-    async def _find_topics_of_record_types(
-        self, registry: Subjects, versions: Sequence[SubjectVersion]
-    ) -> list[str]:
-        """Returns the masked topics that these new versions of RecordNameStrategy may concern.
+    async def _find_topics_of_any_name(self, registry: Subjects, events: Sequence[Any]) -> list[str]:
+        """Returns the masked topics that a change may concern although no subject is named after them.
 
-        Those are the topics whose ids may come into doubt, and those that may hold earlier versions.
+        Any topic may hold copies with an id that comes into doubt. One without `TOPIC-value` may hold the
+        earlier versions of a subject of RecordNameStrategy.
         """
-        rivals = find_rival_subjects(registry, versions)
-        has_earlier = any(registry.versions(each.subject) for each in versions)
-        found = await self._find_masked_topics(rivals) if rivals else []
-        if has_earlier or not all(map(named_topic, rivals)):
-            async for topic in iterate_with_pauses(self.list_topics()):
-                if not registry.live(f"{self._local_name(topic.name)}-value") and self._is_masked(topic.name):
-                    found.append(topic.name)
-        return found
+        may_raise_doubt = touches_shared_id(registry, events)
+        has_earlier = any(registry.versions(each.subject) for each in find_new_record_types(registry, events))
+        return [
+            topic.name
+            async for topic in iterate_with_pauses(
+                self.list_topics() if may_raise_doubt or has_earlier else ()
+            )
+            if (may_raise_doubt or not registry.live(f"{self._local_name(topic.name)}-value"))
+            and self._is_masked(topic.name)
+        ]
 
     async def compare_schemas(self, topic: TopicChange, subjects: Collection[str]) -> list[tuple[str, str]]:
         """Returns each mask of the topic that hides less, with what it shows. Raises RivvenError."""
@@ -234,6 +234,9 @@ class ChangeReview:
             text = "the mask {} withholds the records of {} that {}, and masked groups pass over them"
             verdict.warnings.append(text.format(rule, self._shown_name(topic.stored), records))
             verdict.logged.append(text.format(rule, topic.stored, records))
+        elif _MORE_WITHHELD not in verdict.warnings:
+            verdict.warnings.append(_MORE_WITHHELD)
+            verdict.logged.append(_MORE_WITHHELD)
 
     async def _review_stored_records(self, topic: TopicChange, verdict: SchemaVerdict) -> None:
         if (found := self._image.topics.get(topic.stored)) is None:

@@ -12,6 +12,7 @@ from typing import Any
 
 from rivven.cluster.metadata.image import MetadataImage
 from rivven.cluster.metadata.registry.records import (
+    SchemaRetired,
     StoredSchema,
     SubjectSettings,
     SubjectVersion,
@@ -38,16 +39,40 @@ class RegistryChange:
         self.after = registry.with_events(events) if events else self.before
         self.record_types = sorted({each.subject for each in find_new_record_types(registry, events)})
         """The subjects of RecordNameStrategy that gain a version."""
-        self.ids: set[int] = set()
+        self.ids = _find_touched_ids(registry, events)
         """The ids whose meaning may change."""
         for event in events:
-            if isinstance(event, SubjectVersion):
-                self.ids.add(event.id)
-            elif isinstance(event, VersionRemoved):
-                self.ids.add(registry.subjects[event.subject][event.version].id)
-            elif isinstance(event, SubjectSettings):
+            if isinstance(event, SubjectSettings):
                 for each in (self.before, self.after):
                     self.ids |= each.ids_of(each.resolve_alias(event.scope))
+
+
+def _find_touched_ids(registry: Subjects, events: Sequence[Any]) -> set[int]:
+    """Returns the ids of the schemas that gain or lose a subject, or a schema that refers to them."""
+    ids, referring = set[int](), list[StoredSchema]()
+    for event in events:
+        if isinstance(event, SubjectVersion):
+            ids.add(event.id)
+        elif isinstance(event, VersionRemoved):
+            ids.add(registry.subjects[event.subject][event.version].id)
+        elif isinstance(event, StoredSchema):
+            referring.append(event)
+        elif isinstance(event, SchemaRetired) and (gone := registry.by_id(event.id, event.context)):
+            referring.append(gone)
+    referenced = (registry.referenced(each.context, name) for each in referring for name in each.references)
+    return ids | {version.id for version in referenced if version}
+
+
+def touches_shared_id(registry: Subjects, events: Sequence[Any]) -> bool:
+    """Whether the events concern an id that stands for different schemas, as an old or imported one may.
+
+    Only such an id can come into doubt, and it can in any topic.
+    """
+    digests = {each: registry.digests_of_id(each) for each in _find_touched_ids(registry, events)}
+    for event in events:
+        if isinstance(event, StoredSchema):
+            digests[event.id].add(event.digest)
+    return any(len(each) > 1 for each in digests.values())
 
 
 def find_changed_subjects(registry: Subjects, events: Sequence[Any]) -> set[str]:
@@ -86,17 +111,6 @@ def find_new_record_types(registry: Subjects, events: Sequence[Any]) -> list[Sub
         and event.id not in registry.ids_of(event.subject)
         and not any(map(registry.referrers, registry.versions(event.subject)))
     ]
-
-
-def find_rival_subjects(registry: Subjects, versions: Sequence[SubjectVersion]) -> set[str]:
-    """Returns the subjects that have the ids of these versions in other contexts."""
-    return {
-        use.subject
-        for version in versions
-        for schema in registry.with_id(version.id)
-        if schema.context != split_subject(version.subject)[0]
-        for use in registry.uses(schema)
-    }
 
 
 def named_topic(subject: str) -> str:
@@ -144,7 +158,8 @@ class TopicChange:
         """Returns the ids in stored records that would mean no schema, and those that would mean another.
 
         A topic with schemas of its own is taken to hold no others, unless it takes copies of records. But any
-        program can copy records, so that is not relied on where a further context takes over an id.
+        program can copy records, so that is not relied on where a further context takes over an id, or puts
+        it in doubt.
         """
         before, after = self._change.before, self._change.after
         lost, misread = list[int](), list[int]()
@@ -155,7 +170,8 @@ class TopicChange:
             users = {use.subject for use in before.uses(old)}
             is_own = any(named_topic(each) == self.name or each in self._old.subjects for each in users)
             is_taken_over = new is not None and self._contexts != {new.context}
-            if is_own or is_taken_over or takes_copies or not self._old.subjects:
+            is_in_doubt = self._new.resolve(after, schema_id).in_doubt
+            if is_own or is_taken_over or is_in_doubt or takes_copies or not self._old.subjects:
                 (lost if new is None else misread).append(schema_id)
         return lost, misread
 

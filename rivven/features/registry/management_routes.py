@@ -65,7 +65,7 @@ class OfferedMaxId(Struct, rename="camel"):
 
 
 async def reserve_ids(request: RegistryRequest) -> Any:
-    """Keeps new schemas of a context from getting any id up to `maxId`. An import may still use those.
+    """Keeps new schemas from getting any id up to `maxId`. An import may still use those.
 
     `equalIds` are the schemas that an import has found here and in its source under the same id.
     """

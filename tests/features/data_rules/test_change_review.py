@@ -187,8 +187,7 @@ def test_record_type_is_reviewed_for_the_topics_that_may_hold_it(broker):
         schema_id = registry.register(":.eu:european-value", record("email"))
         produce(broker, "european", None, b"\0" + schema_id.to_bytes(4) + b"\2a", account)
 
-        first = {"schema": record("email", name="Customer")}
-        answer = registry.ask("POST", "/subjects/shop.Customer/versions", first)
+        answer = registry.import_schema("shop.Customer", record("email", name="Customer"), schema_id)
         assert answer["id"] == schema_id
         [warning] = answer["warnings"]
         assert f"withholds the records of european that have the schema id {schema_id}" in warning
@@ -223,28 +222,25 @@ def test_first_schema_says_that_it_hides_the_old_records(broker, admin, tmp_path
 
 
 def topic_with_a_copy(broker, admin, registry):
-    """Returns a topic with a record of another topic's schema, and a context whose next id is that one's."""
+    """Returns a topic with a record of another topic's schema, and that schema's id."""
     admin.create_topic(topic := fresh())
     copied = registry.register(f"{fresh()}-value", record("email", name=f"Copied{uuid4().hex}"))
     produce(broker, topic, None, b"\0" + copied.to_bytes(4) + b"\2a")
-    context = f":.{fresh()}:"
-    for number in range(1, copied):
-        assert registry.register(f"{context}filler{number}-value", record(f"field{number}")) == number
-    return topic, context
+    return topic, copied
 
 
 def test_schema_in_a_further_context_does_not_take_over_the_id_of_a_copied_record(broker, admin, registry):
-    topic, context = topic_with_a_copy(broker, admin, registry)
+    topic, copied = topic_with_a_copy(broker, admin, registry)
     registry.register(f"{topic}-value", record("email", "phone"))
     admin.add_data_rules([mask(topic, fields=["email"])])
-    assert registry.register(f"{context}{topic}-value", record("note")) == "E42205"
+    assert registry.import_schema(f":.{fresh()}:{topic}-value", record("note"), copied) == "E42205"
     assert "read by another schema" in registry.message
 
 
 @pytest.mark.parametrize("when", ["read", "write"])
 def test_doctor_names_a_mask_whose_records_are_in_doubt(broker, admin, registry, when):
-    topic, context = topic_with_a_copy(broker, admin, registry)
-    registry.register(f"{context}other-value", record("note"))
+    topic, copied = topic_with_a_copy(broker, admin, registry)
+    assert registry.import_schema(f":.{fresh()}:other-value", record("note"), copied)["id"] == copied
     admin.add_data_rules([mask(topic, fields=["email"], when=when)])
     [warning] = standing_warnings(admin, topic)
     assert "several contexts" in warning

@@ -21,7 +21,7 @@ from tests.console.visitor import Visitor
 from tests.features.data_rules.patience import PATIENT_RULES
 from tests.shipped.broker import ShippedBroker
 from tests.shipped.registry import RegistryHttp, confluent_client, record, user_with
-from tests.shipped.tenants import admin_of
+from tests.shipped.tenants import admin_of, make_tenant
 from tests.unit.rules.harness import batch_of
 
 pytestmark = pytest.mark.slow
@@ -86,10 +86,9 @@ def test_mask_reads_the_topics_context_and_passes_no_id_that_two_contexts_claim(
     topic, customer = kafka.create_topic(), customer_class()
     product = proto("message Product { string sku = 1; string title = 2; }")
     number = http.register("products-value", product, schemaType=PROTOBUF)
-    for context in (".crm", ".shop"):  # Their next schemas get the product's id.
-        http.ask("PUT", f"/contexts/{context}/schemas/max-id", {"maxId": number - 1})
     with in_context(broker, ".crm") as client:
-        serialize = ProtobufSerializer(customer, client)
+        http.import_schema(f":.crm:{topic}-value", proto(CUSTOMER), number, schemaType=PROTOBUF)
+        serialize = ProtobufSerializer(customer, client, LATEST)
         clear, masked = (serialize(customer(id="7", email=each), value_of(topic)) for each in (EMAIL, "****"))
     assert int.from_bytes(clear[1:5]) == number
     kafka.produced(topic, clear)
@@ -100,7 +99,7 @@ def test_mask_reads_the_topics_context_and_passes_no_id_that_two_contexts_claim(
     assert shown["value"]["schema"]["subject"] == f":.crm:{topic}-value"
 
     other = f":.shop:{topic}-value"
-    assert http.register(other, product, schemaType=PROTOBUF) == number
+    assert http.import_schema(other, product, number, schemaType=PROTOBUF)["id"] == number
     assert http.read(f"/schemas/ids/{number}", subject=f"{topic}-value") == "E40403"
     assert masked_values(broker, analyst, topic) == []
     http.ask("DELETE", f"/subjects/{other}")
@@ -111,6 +110,61 @@ def test_mask_reads_the_topics_context_and_passes_no_id_that_two_contexts_claim(
     kafka.produced(topic, clear)
     assert kafka.values(topic) == [clear, masked]
     assert http.ask("DELETE", f"/subjects/{other}", permanent=True) == [1]
+
+
+def test_new_id_is_unique_across_the_contexts_of_one_namespace(broker, http):
+    account = make_tenant(broker, "unique").account()
+    http.register(":.staging:unseen-value", record("unseen"))
+    order = {"email": EMAIL}
+
+    def write(context, topic):
+        url = f"{broker.admin_url()}/registry{context}"
+        with confluent_client(broker, account, url) as client:
+            payload = AvroSerializer(client, record("email"))(order, value_of(topic))
+        for reader_url in (url, None):
+            with confluent_client(broker, account, reader_url) as client:
+                assert AvroDeserializer(client)(payload, value_of(topic)) == order
+        return int.from_bytes(payload[1:5])
+
+    assert [write("", "a"), write("/contexts/.staging", "b"), write("", "c")] == [1, 2, 1]
+    with RegistryHttp(broker, account) as own:
+        for permanent in (False, True):
+            assert own.ask("DELETE", "/subjects/:.staging:b-value", permanent=permanent) == [1]
+        assert own.register("after-deletion", '"int"') == 3
+        own.import_schema(":.eu:imported", '"long"', 40)
+        assert write("/contexts/.us", "d") == 41
+        own.ask("PUT", "/contexts/.eu/schemas/max-id", {"maxId": 90})
+        assert own.register("after-reservation", '"float"') == 91
+
+
+def test_only_an_import_hides_masked_copies_and_it_names_each_topic(broker, kafka, http, analyst):
+    origin, retries, with_subject, empty = (kafka.create_topic() for _ in range(4))
+    with confluent_client(broker) as client:
+        serialize = AvroSerializer(client, record("email", name="Copied"))
+        clear, masked = (serialize({"email": each}, value_of(origin)) for each in (EMAIL, "****"))
+    http.register(f"{with_subject}-value", record("email", "phone"))
+    holders, number = [retries, with_subject], int.from_bytes(clear[1:5])
+    for topic in holders:
+        kafka.produced(topic, clear)
+    with admin_of(broker) as admin:
+        rule = {
+            "name": "r",
+            "topics": [*holders, empty],
+            "type": "MaskField",
+            "config": {"fields": ["email"]},
+        }
+        admin.apply_data_rules([rule])
+
+    http.ask("PUT", "/contexts/.weather/schemas/max-id", {"maxId": number - 1})
+    answer = http.ask("POST", "/subjects/:.weather:rain-value/versions", {"schema": record("city")})
+    assert answer["id"] > number and "warnings" not in answer
+    assert [masked_values(broker, analyst, topic) for topic in holders] == [[masked], [masked]]
+
+    warnings = http.import_schema(":.weather:wind-value", record("speed"), number)["warnings"]
+    assert len(warnings) == len(holders)
+    for topic in holders:
+        assert any(f"records of {topic} that have the schema id {number}" in each for each in warnings)
+        assert masked_values(broker, analyst, topic) == []
 
 
 def test_client_without_a_context_gets_the_references_of_the_schemas_own_context(broker, http):

@@ -169,8 +169,8 @@ def test_schema_import_reserves_deleted_ids_and_copies_or_names_every_setting(ol
         theirs.setting("config", each) for each in settings
     ]
     assert ours.version("people-value", 1)["subject"] == "users-value"
-    for context in ("", ":.eu:"):
-        assert ours.register(f"{context}fresh", {"schema": '"long"'})["id"] == 3
+    for context, following in (("", 5), (":.eu:", 6)):
+        assert ours.register(f"{context}fresh", {"schema": '"long"'})["id"] == following
 
 
 def test_schema_import_leaves_a_conflicting_target_registry_unchanged(old):

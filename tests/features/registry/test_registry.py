@@ -216,31 +216,34 @@ def test_schema_version_cannot_be_deleted_while_another_references_it(http):
         assert http.ask("DELETE", f"/subjects/{subject}", permanent=True) == [1]
 
 
-def test_registry_context_has_its_own_schema_ids_and_settings(http):
+def test_registry_context_has_its_own_schemas_and_settings(http):
     context, schema = f".{fresh('c')}", unique("id")
     within = f"/contexts/{context}"
-    assert http.register(f":{context}:s", schema) == 1
+    other = http.register(fresh("s"), unique("id"))
+    assert http.register(f":{context}:s", schema) == (number := other + 1)
     assert context in http.read("/contexts")
     assert http.read(f"{within}/subjects") == [f":{context}:s"]
     found = http.read(f"{within}/subjects/s/versions/1")
-    assert http.read(f"{within}/schemas/ids/1") == http.read("/schemas/ids/1", subject=f":{context}:")
-    assert http.read(f"{within}/schemas/ids/1")["guid"] == found["guid"]
-    assert http.read(f"{within}/schemas/ids/2") == "E40403"
+    assert http.read(f"{within}/schemas/ids/{number}") == http.read(
+        f"/schemas/ids/{number}", subject=f":{context}:"
+    )
+    assert http.read(f"{within}/schemas/ids/{number}")["guid"] == found["guid"]
+    assert http.read(f"{within}/schemas/ids/{other}") == "E40403"
     http.ask("PUT", f"{within}/config", {"compatibility": "NONE"})
     assert http.read(f"/config/:{context}:s", defaultToGlobal=True) == {"compatibilityLevel": "NONE"}
     assert http.read("/config") == {"compatibilityLevel": "BACKWARD"}
-    assert http.register(f":{context}:s", '"int"') == 2
+    assert http.register(f":{context}:s", '"int"') == number + 1
     assert http.ask("DELETE", f"/config/:{context}:") == {"compatibilityLevel": "NONE"}
     assert http.register(f":{context}:s", '"string"') == "E409"
 
 
 def test_schema_subject_that_exists_only_in_another_context_is_found_by_its_unqualified_name(http):
     name, schema = fresh("s"), unique("id")
-    http.register(fresh("s"), unique("id"))
-    assert http.register(subject := f":.{fresh('c')}:{name}", schema) == 1
+    number = http.register(fresh("s"), unique("id"))
+    assert http.import_schema(subject := f":.{fresh('c')}:{name}", schema, number)["id"] == number
     found = http.read(f"/subjects/{name}/versions/1")
     assert found["subject"] == subject and http.ask("POST", f"/subjects/{name}", {"schema": schema}) == found
-    assert http.read("/schemas/ids/1", subject=name)["guid"] == found["guid"]
+    assert http.read(f"/schemas/ids/{number}", subject=name)["guid"] == found["guid"]
     assert http.read(f"/contexts/:.:/subjects/{name}/versions/1") == "E40401"
     assert http.ask("DELETE", f"/subjects/{name}") == "E40401"
     http.register(name, '"int"')
@@ -250,18 +253,18 @@ def test_schema_subject_that_exists_only_in_another_context_is_found_by_its_unqu
 def test_schema_guid_lookup_lists_its_id_in_each_context(http):
     context, schema = f".{fresh('c')}", unique("id")
     number = http.register(fresh("s"), schema)
-    assert http.register(f":{context}:s", schema) == 1
+    assert http.register(f":{context}:s", schema) == number + 1
     guid = http.read(f"/schemas/ids/{number}")["guid"]
     assert http.read(f"/schemas/guids/{guid}/ids") == [
         {"context": ".", "id": number},
-        {"context": context, "id": 1},
+        {"context": context, "id": number + 1},
     ]
     assert http.read(f"/schemas/guids/{uuid.uuid4()}/ids") == "E40403"
 
 
 def test_only_an_empty_registry_context_can_be_deleted_and_its_ids_are_not_reused(http):
     context = f".{fresh('c')}"
-    http.register(f":{context}:s", '"int"')
+    number = http.register(f":{context}:s", '"int"')
     http.ask("PUT", f"/config/:{context}:", {"compatibility": "NONE"})
     for permanent in (False, True):
         assert http.ask("DELETE", f"/contexts/{context}") == "E42211"
@@ -269,7 +272,7 @@ def test_only_an_empty_registry_context_can_be_deleted_and_its_ids_are_not_reuse
     http.ask("PUT", f"/mode/:{context}:", {"mode": "IMPORT"})
     assert http.ask("DELETE", f"/contexts/{context}") is None
     assert http.read(f"/config/:{context}:") == "E40408"
-    assert http.register(f":{context}:s", '"long"') == 2
+    assert http.register(f":{context}:s", '"long"') == number + 1
     assert http.ask("DELETE", "/contexts/:.:") == "E42208"
 
 

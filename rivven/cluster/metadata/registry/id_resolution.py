@@ -3,7 +3,8 @@
 Masks, validation, the console, bridges and the registry's routes all ask here. Queries and the SDK ask the
 routes.
 
-Every context counts its ids from 1, and a record names no context. So the subjects decide:
+A record names no context. A new schema gets an id that no context has had, but imports and bridges keep
+their sources' ids, and up to 0.7.0 every context counted from 1. So the subjects decide:
 
 | who has the id                       | it means            | in doubt if                                   |
 |--------------------------------------|---------------------|-----------------------------------------------|

@@ -82,6 +82,11 @@ class SubjectIndex:
         """Returns each context's schema with this id, the default one first. See `IdResolver`."""
         return self._schemas_by_link("id", schema_id)
 
+    def digests_of_id(self, schema_id: int) -> set[str]:
+        """Returns the digests of the schemas that any context has or had under this id."""
+        retired = (self.retired.get((context, schema_id)) for context in self.last_ids)
+        return {each.digest for each in self.with_id(schema_id)} | {each.digest for each in retired if each}
+
     def with_guid(self, guid: bytes) -> list[StoredSchema]:
         return self._schemas_by_link("guid", guid)
 

@@ -154,7 +154,11 @@ class Subjects(SubjectIndex):
         return list(confirm_ids((key for key in keys if not self.is_confirmed(key, source)), source))
 
     def _assign_id(self, schema: StoredSchema) -> StoredSchema:
-        """Returns the schema with its id: the imported one, that of an identical schema, or the next free."""
+        """Returns the schema with its id: the imported one, that of an identical schema, or the next free.
+
+        A record names no context, so a new id lies above all that any context has given out, imported or
+        reserved. The events carry the id, so nodes of every version apply them alike.
+        """
         context = schema.context
         if schema.id >= 0:
             holder = self.by_id(schema.id, context) or self.retired.get((context, schema.id))
@@ -163,9 +167,9 @@ class Subjects(SubjectIndex):
         elif same := self.with_digest(context, schema.digest):
             return same[0]
         else:
-            schema = replace(schema, id=self.last_ids.get(context, 0) + 1)
+            schema = replace(schema, id=max(self.last_ids.values(), default=0) + 1)
         if schema.id > NUMBER_MAX:
-            raise RegistryRefusal(42207, "The schema ids of this context are used up")
+            raise RegistryRefusal(42207, "The schema ids of this registry are used up")
         if any(other.digest != schema.digest for other in self.with_guid(schema.guid.bytes)):
             raise RegistryRefusal(42207, f"Another schema has the GUID {schema.guid}")
         return schema

@@ -68,6 +68,7 @@ def test_schema_histories_survive_forwarding_and_snapshots_and_reuse_no_id(machi
         if command is new:
             key = new.schema.context, reply[1].id
             assert key not in gone and meanings.setdefault(key, new.schema.digest) == new.schema.digest
+            assert [each for each in meanings if each[1] == key[1]] == [key]
         gone |= {key for key in meanings if subjects.by_id(key[1], key[0]) is None}
         for version in subjects.versions("a"):
             schema = subjects.schema_of(version)
