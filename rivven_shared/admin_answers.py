@@ -1349,6 +1349,7 @@ class RotatedSecretInfo(TypedDict):
     name: str
     key_id: str
     kept: int
+    warnings: NotRequired[list[str]]
 
 
 class RuleDocument(TypedDict):
@@ -1665,6 +1666,7 @@ class TopicMasks(TypedDict):
     erased: bool
     erasable: bool
     untrimmed_since_ms: int | None
+    key_form: NotRequired[str]
     columns: NotRequired[MaskedColumns | None]
 
 

@@ -32,6 +32,7 @@ from rivven_cli.output import (
     report_dry_run,
     show_one,
     show_rows,
+    warn,
     yes_option,
 )
 from rivven_cli.session import CliSession, pass_session
@@ -184,6 +185,8 @@ def rotate(session: CliSession, name: str, signing: str | None, secret: str | No
         if rotated["key_id"]:
             message += f", {rotated['key_id']}; {rotated['kept']} older ones are kept for tokens made before"
         report_done(output, message, rotated)
+        for warning in rotated.get("warnings", []):
+            warn(warning)
         return
     if signing is not None:
         public = rest.rotate_signing_key(session.admin, signing)

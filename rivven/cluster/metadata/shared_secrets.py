@@ -9,6 +9,7 @@ from collections.abc import Iterator
 from typing import ClassVar
 
 from msgspec import Struct
+from msgspec.structs import replace
 
 from rivven.cluster.metadata.interfaces import Decided, EventCodec, Image, struct_codec
 from rivven.errors import ErrorCode, RivvenError
@@ -19,7 +20,7 @@ def secret_digest(secret: bytes) -> str:
     return hmac.digest(secret, b"rivven shared secret id", "sha256")[:16].hex()
 
 
-class SharedSecret(Struct, frozen=True):
+class SharedSecret(Struct, frozen=True, omit_defaults=True):
     """Event: a secret that all nodes use was stored.
 
     `sealed` has it encrypted under each cluster secret, by that secret's id, and `digest` identifies it.
@@ -28,6 +29,8 @@ class SharedSecret(Struct, frozen=True):
     name: str
     digest: str
     sealed: dict[str, bytes]
+    rotated_ms: int = 0
+    """When it replaced another value, or 0. The controller sets it. 0.7.0 ignores it."""
 
 
 class ShareSecret(Command[None], frozen=True):
@@ -55,10 +58,15 @@ class SharedSecrets:
                 f"the secret {command.name} was just rotated at another node",
                 ErrorCode.CONCURRENT_TRANSACTIONS,
             )
+        if old is not None and old.digest != command.secret.digest:
+            return (replace(command.secret, rotated_ms=now_ms),), None
         return (command.secret,), None
 
     def apply(self, event: SharedSecret, version: int) -> None:
         self.version = version
+        old = self.by_name.get(event.name)
+        if old is not None and old.digest == event.digest:  # It is only encrypted anew.
+            event = replace(event, rotated_ms=old.rotated_ms)
         self.by_name[event.name] = event
 
     def events(self) -> Iterator[SharedSecret]:

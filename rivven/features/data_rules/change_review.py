@@ -5,6 +5,7 @@
 | uncover a masked field or key                         | a lifted mask, under `protect_masks` too    |
 | withhold stored records from masked readers           | made, with a warning                        |
 | store the keys of a compacted topic in another form   | refused while the topic holds records       |
+| do so by a new secret, which a leak or loss may force | made, with a warning                        |
 
 What cannot be found out counts against the change: schemas that cannot be compared lift their masks, and a
 topic whose offsets are unknown holds records.
@@ -35,6 +36,7 @@ from rivven.cluster.metadata.registry.records import (
     SchemaRetired,
 )
 from rivven.cluster.metadata.registry.subjects import Subjects
+from rivven.cluster.metadata.shared_secrets import SharedSecrets
 from rivven.cluster.metadata.topic_settings import TAKES_DEAD_LETTERS, running_config
 from rivven.cluster.metadata.topic_state import Topic
 from rivven.cluster.metadata.topics import Topics
@@ -53,14 +55,23 @@ from rivven.features.data_rules.schema_changes import (
     named_topic,
     touches_shared_id,
 )
-from rivven.features.data_rules.stored_keys import find_last_change_ms, key_form, key_masks, masking_patterns
+from rivven.features.data_rules.stored_keys import (
+    differ_by_schemas,
+    find_last_change_ms,
+    key_form,
+    key_masks,
+    masking_patterns,
+    stores_tokens_as_keys,
+)
 from rivven.features.data_rules.unmatched_mask_warnings import TOPICS_MAX
 from rivven.http.relay.in_process_client import Kafka
+from rivven.keys.secrets import MASK_TOKEN
 from rivven.protocol.namespaces import strip_namespace_prefix
 from rivven.rules.rule import DataRule, MaskField
 from rivven.rules.weakened_masks import LiftedMask, SchemaVerdict, format_list, protect_masks_refusal
 from rivven.types import WILDCARD
 from rivven.workers.pool import WorkerPool
+from rivven_shared.listing import first_few
 
 _FINDINGS_KEPT: Final = 20
 _UNSEEN: Final = "a topic that you may not describe"
@@ -278,9 +289,8 @@ class ChangeReview:
             return
         if not key_masks(topic.rules) or not self._kafka.metadata.topic_config(found).compacted:
             return
-        if key_form(topic.name, topic.rules, change.before) == key_form(
-            topic.name, topic.rules, change.after
-        ):
+        forms = (key_form(topic.name, topic.rules, each) for each in (change.before, change.after))
+        if not differ_by_schemas(*forms):
             return
         if (held := await self._ages.has_records(topic.stored)) is not False:
             cause = (
@@ -339,7 +349,43 @@ class ChangeReview:
         """Returns when a topic's keys got their present form, or None if they have had no other."""
         own = self._image_of(owning_namespace(self._image, topic.name))
         revisions, name = own.of(DataRules).revisions, self._local_name(topic.name)
-        return find_last_change_ms(name, revisions, self._inherited_rules(topic), own.of(Subjects))
+        changed_ms = find_last_change_ms(name, revisions, self._inherited_rules(topic), own.of(Subjects))
+        rotated_ms = self.secret_rotated_ms if key_masks(self._image.rules_covering(topic.name)) else 0
+        return max(changed_ms or 0, rotated_ms) or None
+
+    @property
+    def secret_rotated_ms(self) -> int:
+        """When the secret of tokens was last replaced, or 0."""
+        secret = self._image.of(SharedSecrets).by_name.get(MASK_TOKEN)
+        return 0 if secret is None else secret.rotated_ms
+
+    async def review_new_secret(self, node_rules: Sequence[DataRule]) -> list[str]:
+        """Returns the warnings about a new secret of tokens, which all namespaces share.
+
+        `node_rules` cover every topic. Topics that the caller may not describe are only counted.
+        """
+        named, unnamed, asked = list[str](), 0, 0
+        async for topic in iterate_with_pauses(list(self._image.topics.values())):
+            if topic.internal or not self._kafka.metadata.topic_config(topic).compacted:
+                continue
+            if not stores_tokens_as_keys((*self._image.rules_covering(topic.name), *node_rules)):
+                continue
+            if not self._ages.may_describe(topic.name):
+                unnamed += 1
+                continue
+            asked += 1
+            if asked > TOPICS_MAX or await self._ages.has_records(topic.name) is not False:
+                named.append(topic.name)
+        if not named and not unnamed:
+            return []
+        listed = [first_few(sorted(named), _FINDINGS_KEPT)] if named else []
+        if unnamed:
+            listed.append(f"{unnamed} of tenants or that you may not describe")
+        warning = (
+            f"keys that are stored as tokens get another form, {_NO_TOMBSTONES} in these compacted topics:"
+            f" {', and '.join(listed)}; have the producers write the records to new topics, and delete these"
+        )
+        return [warning]
 
     async def has_mixed_keys(self, topic: Topic) -> bool | None:
         """Whether a topic holds records from before its keys got their present form. None if unknown."""
@@ -356,7 +402,8 @@ class ChangeReview:
             if new.compacted and not old.compacted and await self.has_mixed_keys(topic) is not False:
                 raise RivvenError(
                     f"{self._shown_name(topic.name)} cannot be compacted while it may hold records from"
-                    " before a mask on write changed its keys, because a tombstone would not delete them",
+                    " before a mask on write or its secret changed its keys, because a tombstone would"
+                    " not delete them",
                     ErrorCode.POLICY_VIOLATION,
                 )
             if is_plain_in_bucket(new) and not is_plain_in_bucket(old):

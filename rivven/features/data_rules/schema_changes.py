@@ -23,7 +23,7 @@ from rivven.cluster.metadata.registry.records import (
 from rivven.cluster.metadata.registry.subjects import Subjects
 from rivven.errors import InvalidRequest
 from rivven.features.data_rules.plan_builder import TopicPlan
-from rivven.features.data_rules.stored_keys import may_have_field
+from rivven.features.data_rules.stored_keys import find_possible_fields
 from rivven.features.data_rules.unmatched_mask_warnings import SCHEMAS_BYTES_MAX
 from rivven.rules.mask_comparison import Lineage, MaskedPart, MaskSchemas, SchemaChange
 from rivven.rules.rule import DataRule, MaskField
@@ -201,7 +201,7 @@ class TopicChange:
         configs = [config for _, config in self.masks if not config.tags]
         if any(config.except_ is not None or schema.references for config in configs):
             return True
-        return any(may_have_field(schema, field) for config in configs for field in config.fields)
+        return bool(find_possible_fields([schema], [field for config in configs for field in config.fields]))
 
     def build_comparison(self, subjects: Collection[str]) -> SchemaChange | None:
         """Returns the input of the worker job, or None if no mask reads anything new. Raises InvalidRequest.

@@ -19,7 +19,7 @@ from rivven.features.data_rules.change_review import ChangeReview, describe_plai
 from rivven.features.data_rules.plan_builder import topic_schema_registry
 from rivven.features.data_rules.record_sampling import RecordSample
 from rivven.features.data_rules.schema_changes import RegistryChange, TopicChange
-from rivven.features.data_rules.stored_keys import masking_patterns
+from rivven.features.data_rules.stored_keys import masking_patterns, may_have_token
 from rivven.features.data_rules.topic_rules import TopicRules
 from rivven.features.data_rules.unmatched_mask_warnings import (
     SAMPLE_RECORDS,
@@ -37,6 +37,10 @@ from rivven.rules.rule import DataRule, DetectPii, MaskField, Validate
 from rivven.types import Operation, ResourceType
 from rivven.workers.pool import WorkerPool
 
+_MIXED_KEYS: Final = (
+    "it is compacted, and may hold records from before a mask on write or its secret changed its keys;"
+    " no tombstone deletes those"
+)
 _NEW_TOPIC: Final = "have the producers write what should stay to a new topic, and delete this one"
 _LIVE_VERSION: Final = "if a producer still uses that version, register it again"
 _OTHER_MASK: Final = (
@@ -115,8 +119,9 @@ class StandingReview:
             if mixed is None:
                 self.unchecked.add(name)
             else:
-                warning = "it is compacted, and may hold records from before a mask on write changed its keys"
-                yield StandingWarning(name, f"{warning}; no tombstone deletes those", _NEW_TOPIC)
+                yield StandingWarning(name, _MIXED_KEYS, _NEW_TOPIC)
+        elif config.compacted and await self._has_older_detected_tokens(engine, topic.name):
+            yield StandingWarning(name, _MIXED_KEYS, _NEW_TOPIC)
         if config.compacted and await self.has_detected_keys(topic.name, rules):
             warning = "it is compacted, and holds keys that detection now turns into tokens"
             yield StandingWarning(name, f"{warning}; no tombstone deletes their records", _NEW_TOPIC)
@@ -169,6 +174,14 @@ class StandingReview:
             return False
         findings = (await engine.dry_run_write(_encode_batch(tombstones))).findings
         return any(finding.action == "mask" for finding in findings)
+
+    async def _has_older_detected_tokens(self, in_force: TopicRules, stored: str) -> bool:
+        """Whether a sampled key looks like a token that detection has made with an earlier secret."""
+        rotated_ms = self._review.secret_rotated_ms
+        if not rotated_ms or not masking_patterns(in_force.on_write):
+            return False
+        records = await self._sample_records(in_force, stored)
+        return any(each.timestamp < rotated_ms and may_have_token(each.key or b"") for each in records)
 
     async def _sample_records(
         self, in_force: TopicRules, stored: str, *, with_oldest: bool = True

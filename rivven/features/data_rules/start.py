@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Collection, Sequence
+from contextlib import suppress
 from functools import cached_property
 from itertools import chain
 from typing import TYPE_CHECKING, Any
@@ -11,10 +12,11 @@ from rivven.app.services import Services, Stage
 from rivven.cluster.metadata.commands import AlterBrokerConfigs, AlterTopicConfigs
 from rivven.cluster.metadata.data_rules import DataRules
 from rivven.config.data_governance import PiiDetectionConfig
+from rivven.errors import RivvenError
 from rivven.features.data_rules.questions import ListRecentPii, RecentPii
 from rivven.keys.agreed_secret import AgreedSecret
 from rivven.keys.secrets import MASK_TOKEN
-from rivven.protocol.namespaces import realm_of
+from rivven.protocol.namespaces import realm_of, strip_namespace_prefix
 from rivven.rules.rule import DataRule, DetectPii, MaskField, SeverityAction, TextPattern
 
 if TYPE_CHECKING:
@@ -127,6 +129,31 @@ class DataRulesFeature:
         return await review.review_schemas(
             command, self._s.clock.now_ms(), () if self.protect_masks else None
         )
+
+    async def review_new_secret(self, call: AdminRequest, name: str) -> list[str]:
+        """Returns the warnings about a rotation of the broker's secret `name`. Call it beforehand."""
+        if name != MASK_TOKEN or not self.secret.agreed:
+            return []
+        return await self.change_review(call).review_new_secret(self._local_rules)
+
+    async def identify_key_form(self, topic: str) -> str:
+        """Returns a text that changes whenever a topic stores keys in another form.
+
+        `topic` is the stored name. The text is empty while keys are stored as they were sent.
+        """
+        from rivven.features.data_rules.plan_builder import owning_namespace, topic_schema_registry
+        from rivven.features.data_rules.stored_keys import digest_key_form, stores_tokens_as_keys
+
+        rules = self.of(topic)
+        if rules is None or not stores_tokens_as_keys(rules.on_write):
+            return ""
+        with suppress(RivvenError):  # A node that lacks the secret still knows its digest.
+            await self.secret.get()  # Otherwise the first record would make the secret, and change the text.
+        image = self._s.metadata.image
+        name = strip_namespace_prefix(topic) if owning_namespace(image, topic) else topic
+        # The secret's digest keeps readers from testing guesses of the rules.
+        salt = f"{self.secret.agreed} {topic}"
+        return digest_key_form(name, rules.on_write, topic_schema_registry(image, topic), salt)
 
     def _has_masks(self, realm: str) -> bool:
         image = self._s.metadata.image

@@ -2,24 +2,33 @@
 
 Compaction compares stored keys. A mask on write stores a token in place of the producer's key, so a tombstone
 finds the key's earlier records only while the *key form*, which is all that decides the token, stays the
-same. No schema is parsed here: a field or tag counts if a key schema has its name anywhere in its text.
+same: the masks, the key schemas that they read, and the secret `mask-token`. No schema is compiled here: a
+field counts if a key schema may declare its name, and a tag if the schema has it anywhere in its text.
 """
 
 from __future__ import annotations
 
+import json
 import re
 from collections.abc import Iterable, Sequence
-from typing import Final, NamedTuple
+from hashlib import sha256
+from typing import Any, Final, NamedTuple
 
 from rivven.cluster.metadata.data_rules import RulesRevision, TopicCover
 from rivven.cluster.metadata.mirrors.inherited_rules import merge_rules
 from rivven.cluster.metadata.registry.index import SubjectIndex
 from rivven.cluster.metadata.registry.records import StoredSchema, SubjectVersion, in_context
-from rivven.rules.rule import DataRule, DetectPii, MaskField, TextPattern
-from rivven.schemas.schema import JSON
+from rivven.rules.rule import DataRule, DetectPii, MaskField
+from rivven.schemas.schema import AVRO, JSON
 
 _CHANGES_FOLLOWED: Final = 50
 _NEVER: Final = 2**63
+_WORD: Final = re.compile(r"\w+")
+_AVRO_NAMES: Final = re.compile(r'"(?:name|aliases)"\s*:\s*("[^"]*"|\[[^\]]*)')
+_FREE_NAMES: Final = re.compile(r'"map"|\bmap\s*<|"google/|"confluent/type/')
+"""Maps, and the imports of Protobuf's built-in types, whose fields no subject declares."""
+_JSON_SCALARS: Final = ("string", "integer", "number", "boolean", "null")
+_TOKEN: Final = re.compile(rb"[A-Z2-7]{26}")
 
 
 class MaskedKeys(NamedTuple):
@@ -31,7 +40,8 @@ class MaskedKeys(NamedTuple):
     tagged: frozenset[tuple[str, str]] = frozenset()
     """Each tag with the digest of each schema that has it."""
     excepted: frozenset[str] | None = None
-    patterns: frozenset[TextPattern] = frozenset()
+    """Only the exceptions that a key schema may have."""
+    patterns: frozenset[tuple[str, str, str]] = frozenset()
 
 
 KeyForm = frozenset[MaskedKeys]
@@ -69,11 +79,35 @@ def _masked_keys(topic: str, config: MaskField, registry: SubjectIndex, at_ms: i
     return MaskedKeys(
         config.token_domain,
         True,
-        frozenset(field for field in config.fields if any(may_have_field(each, field) for each in schemas)),
+        find_possible_fields(schemas, config.fields),
         frozenset((tag, each.digest) for tag in config.tags for each in schemas if _has_words(each, tag)),
-        None if config.except_ is None else frozenset(config.except_),
-        frozenset(config.patterns),
+        None if config.except_ is None else find_possible_fields(schemas, config.except_),
+        frozenset((each.name, each.regex, each.check) for each in config.patterns),
     )
+
+
+def differ_by_schemas(before: KeyForm, after: KeyForm) -> bool:
+    """Whether stored keys are concerned if key schemas alone lead from one form to the other.
+
+    An exception that only a new schema has does not: unlike a selected field, it follows no renaming.
+    """
+    old, new = ({each._replace(excepted=None) for each in form} for form in (before, after))
+    return old != new
+
+
+def stores_tokens_as_keys(rules: Sequence[DataRule]) -> bool:
+    """Whether the stored form of some keys may depend on the secret."""
+    return bool(key_masks(rules) or masking_patterns(rules))
+
+
+def may_have_token(key: bytes) -> bool:
+    return _TOKEN.search(key) is not None
+
+
+def digest_key_form(topic: str, rules: Sequence[DataRule], registry: SubjectIndex, salt: str) -> str:
+    """Returns a text that changes with the key form, the patterns of detection, and `salt`."""
+    masks = sorted(json.dumps(each, default=sorted) for each in key_form(topic, rules, registry))
+    return sha256(json.dumps([salt, masks, sorted(masking_patterns(rules))]).encode()).hexdigest()[:32]
 
 
 def _key_versions(
@@ -89,11 +123,51 @@ def _key_versions(
     return own, [version for subject in needed for version in registry.versions(subject)]
 
 
-def may_have_field(schema: StoredSchema, field: str) -> bool:
-    has_free_names = schema.type == JSON or '"map"' in schema.text or "map<" in schema.text
-    names = [name for name in re.findall(r"\w+", field) if not name.isdigit()]
+def find_possible_fields(schemas: Iterable[StoredSchema], fields: Sequence[str]) -> frozenset[str]:
+    """Returns those of a mask's names and paths that may match in one of the schemas."""
+    declared: set[str] = set()
+    for words in map(_declared_words, schemas if fields else ()):
+        if words is None:
+            return frozenset(fields)
+        declared |= words
+    return frozenset(field for field in fields if declared.issuperset(_last_word(field)))
+
+
+def _last_word(field: str) -> list[str]:
     # Protobuf's fields also go by their JSON names, such as cardNumber for card_number.
-    return has_free_names or not names or _fold(names[-1]) in _fold(schema.text)
+    return [_fold(word) for word in _WORD.findall(field) if not word.isdigit()][-1:]
+
+
+def _declared_words(schema: StoredSchema) -> set[str] | None:
+    """Returns at least the folded words of a schema's field names, or None if a field may have any name."""
+    if schema.type == JSON:
+        names = _closed_properties(schema.text)
+    elif _FREE_NAMES.search(schema.text) or "\\u" in schema.text:
+        names = None
+    else:
+        names = _AVRO_NAMES.findall(schema.text) if schema.type == AVRO else [schema.text]
+    return None if names is None else set(_WORD.findall(_fold(" ".join(names))))
+
+
+def _closed_properties(text: str) -> list[str] | None:
+    """Returns the properties of a JSON Schema for a scalar, or for a closed object of scalars. Else None."""
+    document = json.loads(text)
+    if _is_scalar(document):
+        return []
+    if not isinstance(document, dict) or document.get("type") != "object":
+        return None
+    if document.get("additionalProperties") is not False or document.keys() & {"patternProperties", "$ref"}:
+        return None
+    properties = document.get("properties", {})
+    return (
+        list(properties)
+        if isinstance(properties, dict) and all(map(_is_scalar, properties.values()))
+        else None
+    )
+
+
+def _is_scalar(document: Any) -> bool:
+    return isinstance(document, dict) and document.get("type") in _JSON_SCALARS and "$ref" not in document
 
 
 def _fold(text: str) -> str:
@@ -129,6 +203,12 @@ def find_last_change_ms(
         earlier = [rules for since_ms, rules in periods if since_ms < at_ms]
         if not earlier and revisions[0].number > 1:  # The older revisions are forgotten.
             return at_ms if present else None
-        if key_form(topic, earlier[-1] if earlier else inherited, registry, at_ms - 1) != present:
+        old = earlier[-1] if earlier else inherited
+        new = next((rules for since_ms, rules in reversed(periods) if since_ms <= at_ms), inherited)
+        # The schemas of that moment are taken to have changed first, and then the rules.
+        between = key_form(topic, old, registry, at_ms)
+        if differ_by_schemas(key_form(topic, old, registry, at_ms - 1), between):
+            return at_ms
+        if between != key_form(topic, new, registry, at_ms):
             return at_ms
     return times[0] if len(times) == _CHANGES_FOLLOWED else None

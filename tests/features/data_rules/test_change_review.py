@@ -311,6 +311,67 @@ def test_mask_on_write_may_not_change_the_keys_of_a_compacted_topic_with_records
     admin.remove_data_rules([own["name"]])
 
 
+def test_except_may_gain_a_field_that_no_key_has(broker, admin):
+    admin.create_topic(topic := fresh(), settings=COMPACT)
+
+    def keep(*fields):
+        admin.add_data_rules([mask(topic, when="write", **{"except": list(fields)})], lift=[topic])
+
+    with confluent_client(broker) as client:
+        serialize = AvroSerializer(client, record("id", "email", name="Key"))
+        key = serialize({"id": "7", "email": EMAIL}, SerializationContext(topic, "key"))
+    keep("id")
+    produce(broker, topic, key, PERSON)
+    keep("id", "country", "name")
+    with pytest.raises(ClientFailed, match="tombstone"):
+        keep("id", "country", "name", "email")
+    wider = record("id", "email", {"name": "country", "type": "string", "default": ""}, name="Key")
+    with RegistryHttp(broker) as registry:
+        answer = registry.ask("POST", f"/subjects/{topic}-key/versions", {"schema": wider}, lift=topic)
+        assert answer["version"] == 2
+    produce(broker, topic, key, None)
+    [stored, tombstone] = read_keys(broker, topic)
+    assert stored == tombstone != key
+    assert not standing_warnings(admin, topic)
+
+
+def test_new_secret_of_tokens_is_warned_of_for_each_compacted_topic_that_holds_some(source):
+    account, rivven = make_tenant(source, "hidden").account(), Terminal(source)
+    with admin_of(source, account) as theirs:
+        theirs.create_topic("private", settings=COMPACT)
+        theirs.add_data_rules([mask("private", when="write", fields=["email"])])
+    detection = {"patterns": ["email"], "actions": [{"type": "mask", "severity": "high"}]}
+    with admin_of(source) as admin:
+
+        def key_forms():
+            return [admin.api.get(f"/v1/topics/{each}/masks")["key_form"] for each in ("people", "clear")]
+
+        for topic in ("people", "detected", "clear", "vacant"):
+            admin.create_topic(topic, settings=COMPACT)
+        admin.create_topic("stream")
+        rules = [mask(topic, when="write", fields=["email"]) for topic in ("people", "vacant", "stream")]
+        rules += [mask("clear", when="write", fields=["email"], key="clear")]
+        admin.add_data_rules([*rules, mask("detected", **detection) | {"type": "DetectPii"}])
+        before = key_forms()
+        for topic in ("people", "detected", "clear", "stream"):
+            produce(source, topic, EMAIL, PERSON)
+        assert not rivven("keys rotate --secret token-hash").err
+        assert not admin.api.get("/v1/rules/warnings")["warnings"]
+        assert key_forms() == before
+
+        expected = "compacted topics: detected, people, and 1 of tenants"
+        trial = admin.api.post("/v1/cluster/shared-secrets/rotate", {"dry_run": True})
+        assert [each["name"] for each in trial["secrets"] if expected in each["cost"]] == ["mask-token"]
+        assert expected in rivven("keys rotate --secret mask-token").err
+        assert key_forms()[0] != before[0] and key_forms()[1] == before[1] == ""
+    source.restart()
+    produce(source, "vacant", EMAIL, PERSON)
+    found = {each["tried"] for each in Terminal(source).json("doctor") if "tombstone" in each["found"]}
+    assert found == {"topic people", "topic detected"}
+    with pytest.raises(KafkaException, match="its secret"):
+        set_cleanup_policy(source, "TOPIC", "stream", "cleanup.policy")
+
+
 def test_topic_with_keys_from_before_a_mask_does_not_become_compacted(broker, admin):
     mixed = topic_with_a_record(broker, admin)
     admin.create_topic(later := fresh())

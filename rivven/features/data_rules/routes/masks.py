@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+from collections.abc import Awaitable, Callable, Sequence
 
 from pydantic import BaseModel, Field
 
@@ -39,6 +39,11 @@ class TopicMasks(BaseModel):
     erasable: bool = Field(description="It allows erasure, or an erasure order lists some of its records.")
     untrimmed_since_ms: int | None = Field(
         description="It has had no trim since then. Known only once dead letters have copied its records."
+    )
+    key_form: str = Field(
+        default="",
+        description="It changes when keys are stored as other tokens than before. Empty if they are stored as"
+        " they were sent, and for an import.",
     )
     columns: MaskedColumns | None = Field(
         default=None, description="If asked for and known. An import has none."
@@ -105,9 +110,16 @@ async def topic_masks(
     )
 
 
-def routes(services: AdminServices, rules_of: Callable[[str], TopicDataRules | None]) -> list[AnyRoute]:
+def routes(
+    services: AdminServices,
+    rules_of: Callable[[str], TopicDataRules | None],
+    identify_key_form: Callable[[str], Awaitable[str]],
+) -> list[AnyRoute]:
     async def masks(call: AdminRequest[object, MasksQuery]) -> TopicMasks:
-        return await topic_masks(services, rules_of, call, call.path["topic"], call.query.columns)
+        found = await topic_masks(services, rules_of, call, call.path["topic"], call.query.columns)
+        if call.owns(stored := call.stored_topic(call.path["topic"])):
+            found.key_form = await identify_key_form(stored)
+        return found
 
     needs = Permission(Operation.READ, ResourceType.TOPIC, "{topic}")
     summary = "Whether the caller reads a topic masked"

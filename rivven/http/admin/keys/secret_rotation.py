@@ -2,12 +2,17 @@
 
 from __future__ import annotations
 
+from collections.abc import Awaitable, Callable
+
 from pydantic import BaseModel, Field
 
 from rivven.api.permissions import Permission, Reach
 from rivven.http.admin.routes import AdminRequest, AnyRoute, Route
 from rivven.keys.secrets import RotatedSecret, SecretService
 from rivven.types import Operation
+
+RotationReview = Callable[[AdminRequest, str], Awaitable[list[str]]]
+"""Returns what a rotation of the named secret would do to stored records."""
 
 
 class RotatedSecretInfo(BaseModel):
@@ -16,13 +21,15 @@ class RotatedSecretInfo(BaseModel):
     name: str
     key_id: str = Field(description="Of token-hash: tells its keys apart; empty otherwise.")
     kept: int = Field(description="Of token-hash: older keys that still count.")
+    warnings: list[str] = Field(default=[], description="What the rotation does to stored records.")
 
 
-def routes(service: SecretService) -> list[AnyRoute]:
+def routes(service: SecretService, review: RotationReview) -> list[AnyRoute]:
 
     async def rotate(call: AdminRequest) -> RotatedSecretInfo:
+        warnings = await review(call, call.path["name"])
         made: RotatedSecret = await service.rotate(call.path["name"])
-        return RotatedSecretInfo(name=made.name, key_id=made.key_id, kept=made.kept)
+        return RotatedSecretInfo(name=made.name, key_id=made.key_id, kept=made.kept, warnings=warnings)
 
     return [
         Route(

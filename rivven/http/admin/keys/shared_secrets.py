@@ -20,6 +20,7 @@ from rivven.cluster.metadata.shared_secrets import SharedSecrets
 from rivven.errors import ErrorCode, RivvenError
 from rivven.http.admin.cluster.cluster_changes import Trial
 from rivven.http.admin.keys.cluster_secret import SECRET_ID, Reports, judge_member_secrets, reports_of_members
+from rivven.http.admin.keys.secret_rotation import RotationReview
 from rivven.http.admin.routes import AdminRequest, AnyRoute, Route
 from rivven.http.admin.services import AdminServices
 from rivven.keys.secret_list import EXPOSED, SHARED, ListedSecret
@@ -109,7 +110,8 @@ def rotation_obstacles(reports: Reports, own_id: int, leaked: str | None, *, for
 class LeakRotation:
     """Serves the route. Only the event loop uses it."""
 
-    def __init__(self, services: AdminServices) -> None:
+    def __init__(self, services: AdminServices, review: RotationReview) -> None:
+        self._review = review
         self._services = services
         self._own_id = services.broker.node_id
 
@@ -123,7 +125,7 @@ class LeakRotation:
         )
         if obstacles and not asked.dry_run:
             raise RivvenError(f"nothing was rotated: {'; '.join(obstacles)}", ErrorCode.POLICY_VIOLATION)
-        outcomes = [await self._rotate_one(secret, asked) for secret in SHARED]
+        outcomes = [await self._rotate_one(secret, call) for secret in SHARED]
         if not asked.dry_run:
             if reports:
                 await self._wait_for_confirmation(
@@ -141,9 +143,12 @@ class LeakRotation:
             also_exposed=[OtherLoss(what=each.what, remedy=each.remedy) for each in EXPOSED],
         )
 
-    async def _rotate_one(self, secret: ListedSecret, asked: LeakedSecrets) -> SharedSecretOutcome:
-        name, service = secret.name, self._services.broker_secrets
-        outcome = SharedSecretOutcome(name=name, state="not_rotated", risk=secret.risk, cost=secret.cost)
+    async def _rotate_one(
+        self, secret: ListedSecret, call: AdminRequest[LeakedSecrets]
+    ) -> SharedSecretOutcome:
+        name, service, asked = secret.name, self._services.broker_secrets, call.body
+        cost = "; ".join([secret.cost, *await self._review(call, name)])
+        outcome = SharedSecretOutcome(name=name, state="not_rotated", risk=secret.risk, cost=cost)
         if not (service.exists(name) or name in self._digests()):
             outcome.state = "unused"
         elif secret.after_leak == "never":
@@ -198,14 +203,14 @@ def _audit_details(call: AdminRequest[LeakedSecrets]) -> dict[str, Fact]:
     return {"operation": "rotate", **call.body.model_dump(exclude_none=True), **call.outcome}
 
 
-def routes(services: AdminServices) -> list[AnyRoute]:
+def routes(services: AdminServices, review: RotationReview) -> list[AnyRoute]:
     return [
         Route(
             "POST",
             "/v1/cluster/shared-secrets/rotate",
             Reach.OPERATOR,
             Permission(Operation.ALTER),
-            LeakRotation(services).rotate,
+            LeakRotation(services, review).rotate,
             "After a leak: rotate the secrets that all nodes share",
             LeakOutcome,
             request=LeakedSecrets,

@@ -97,4 +97,6 @@ def test_second_of_two_concurrent_rotations_of_a_cluster_wide_secret_is_refused(
     world.ask(ShareSecret(new.name, new, "old"), SharedSecrets)
     with pytest.raises(RivvenError, match="just rotated"):
         world.ask(ShareSecret(new.name, replace(new, digest="other"), "old"), SharedSecrets)
-    assert world.image.of(SharedSecrets).by_name == {new.name: new}
+    assert world.image.of(SharedSecrets).by_name == {new.name: replace(new, rotated_ms=7)}
+    world.image.apply(resealed := replace(new, sealed={"other": b""}))
+    assert world.image.of(SharedSecrets).by_name == {new.name: replace(resealed, rotated_ms=7)}

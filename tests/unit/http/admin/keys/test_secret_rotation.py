@@ -21,11 +21,19 @@ class Secrets:
 
 
 async def test_secret_rotation_route_responds_and_is_audited() -> None:
-    [row] = routes(Secrets())
+    async def review(_call, name):
+        return [f"about {name}"]
+
+    [row] = routes(Secrets(), review)
     subject = Subject(Principal("User", "alice"), "10.0.0.1")
     access = Access(subject, AuthorizerChain({}))
     call = AdminRequest(subject, Authenticated(subject.principal), access, {"name": "token-hash"}, 1, "r")
     answer = await row.handler(call)
-    assert answer.model_dump() == {"name": "token-hash", "key_id": "aa", "kept": 2}  # type: ignore[union-attr]
+    assert answer.model_dump() == {
+        "name": "token-hash",
+        "key_id": "aa",
+        "kept": 2,
+        "warnings": ["about token-hash"],
+    }
     assert row.permission == Permission(Operation.ALTER) and row.method in UNSAFE
     assert (row.audited, row.target) == ("key_change", "secret:{name}")
