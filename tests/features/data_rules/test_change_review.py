@@ -311,6 +311,22 @@ def test_mask_on_write_may_not_change_the_keys_of_a_compacted_topic_with_records
     admin.remove_data_rules([own["name"]])
 
 
+def test_change_of_rules_warns_only_of_the_rules_that_it_concerns(broker, admin):
+    misspelt, absent = mask(topic := fresh(), fields=["emial"]), mask(fresh(), fields=["email"])
+    admin.create_topic(topic)
+    with confluent_client(broker) as client:
+        value = AvroSerializer(client, record("email"))(
+            {"email": EMAIL}, SerializationContext(topic, "value")
+        )
+    produce(broker, topic, None, value)
+    [warning] = admin.add_data_rules([misspelt])["warnings"]
+    assert "the nearest name is email" in warning
+    [other] = admin.add_data_rules([misspelt, absent])["warnings"]
+    assert f"there is no topic {absent['name']}" in other
+    assert admin.add_data_rules([misspelt])["warnings"] == [warning]
+    assert not any(topic in each for each in admin.remove_data_rules([absent["name"]])["warnings"])
+
+
 def test_except_may_gain_a_field_that_no_key_has(broker, admin):
     admin.create_topic(topic := fresh(), settings=COMPACT)
 

@@ -199,7 +199,7 @@ class _Handlers:
         after, before = await self._current_revision(call, call.body.revision)
         rules = await self._review().compiled([each.model_dump() for each in call.body.rules])
         return await self._submit_rule_change(
-            call, before, PutDataRules(rules, _caller_principal_text(call), after), call.body.revision
+            call, before, PutDataRules(rules, _caller_principal_text(call), after), call.body.revision, rules
         )
 
     async def patch(self, call: AdminRequest[RulesPatch]) -> RulesChanged:
@@ -220,7 +220,7 @@ class _Handlers:
             raise Problem(422, f"together with the rules in force, {problem.detail}: {reasons}") from None
         command = PutDataRules(tuple(rules.values()), _caller_principal_text(call), after)
         return await self._submit_rule_change(
-            call, before, command, call.body.revision, set(call.body.remove) - rules.keys()
+            call, before, command, call.body.revision, given, set(call.body.remove) - rules.keys()
         )
 
     async def roll_back(self, call: AdminRequest[RollbackRequest]) -> RulesChanged:
@@ -247,8 +247,10 @@ class _Handlers:
         before: Sequence[DataRule],
         command: PutDataRules,
         expected: int | None,
+        stated: Sequence[DataRule] = (),
         removed: Collection[str] = (),
     ) -> RulesChanged:
+        """`stated` are the rules in the request. They are reviewed if it changes nothing."""
         from rivven.rules.weakened_masks import describe_lifting, lifted_masks, protect_masks_refusal
 
         # A controller of an older version could not say why it refuses.
@@ -266,10 +268,11 @@ class _Handlers:
         verb = "would be" if call.body.dry_run else "is"
         warnings = [f"the mask {each.rule} {verb} lifted: {each.shows}" for each in lifted]
         warnings += key_warnings
-        warnings += await self._review().warnings(call, self._metadata(call), command.rules)
         difference = _diff_rules(before, command.rules)
         new = {*difference["added"], *difference["changed"]}
         new_rules = [rule for rule in command.rules if rule.name in new]
+        reviewed = stated if command.rules == before else new_rules
+        warnings += await self._review().warnings(call, self._metadata(call), reviewed)
         warnings += await self._review().queue_warnings(call, new_rules)
         warnings += await self._unmasked_copy_warnings(call, new_rules)
         if call.body.dry_run:
