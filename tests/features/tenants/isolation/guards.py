@@ -120,6 +120,7 @@ NO_GUARDS = {
     "filter(context.names.owns, ": "It keeps imports out of the used bytes. The listing has its own guard.",
     "owned = self._rules_of(topic), call.owns(topic)": "It tells a scan that it reads an import.",
     "if call.owns(topic) else rules.masks": "It tells the route about masks that the topic is an import.",
+    "if call.owns(stored := call.stored_topic(": "It gives an import no `key_form`, which is opaque anyway.",
     "if call.owns(self._stored):": "It tells a cache that it is an import. Its fetch is masked either way.",
     "not context.names.owns(stored)": "It tells a bridge that it reads an import, which it may not copy.",
     "not names.owns(name)": "It tells a topic handle that it reads an import.",
