@@ -57,7 +57,7 @@ with recursive tree(oid, kind, links, commands) as (
     select c.oid, relkind, links || i.xmin::text::int8, commands || i.cmin::text::int8
     from tree join pg_inherits i on inhparent = tree.oid and kind = 'p' join pg_class c on c.oid = inhrelid)
 select oid, oid::regclass::text, kind, relpersistence, relreplident,
-    relfilenode, c.xmin::text::int8, links, commands,
+    relfilenode, c.xmin::text::int8, links, commands, c.cmin::text::int8,
     (select json_agg(json_build_array(indisprimary, indisreplident, indimmediate, array(
         select attname from unnest((indkey::int2[])[0:indnkeyatts - 1]) with ordinality k(number, place)
         join pg_attribute on attrelid = indrelid and attnum = number order by place)))
@@ -202,6 +202,8 @@ class Leaf(NamedTuple):
     commands: list[int]
     """For each transaction that attached this partition or an ancestor (`links`), PostgreSQL's command id
     (`cmin`) of that statement."""
+    altered_at: int
+    """The command id of the statement, within `altered_by`, that last changed the row in `pg_class`."""
 
 
 class _KeyIndex(NamedTuple):
@@ -491,7 +493,7 @@ class Database:
         """Describes a table. Raises TableStopped if it is missing, has an unusable key, or is unsafe."""
         tree = [
             _Relation._make(
-                (*row[:5], Leaf(*row[5:9]), [*map(_KeyIndex._make, row[9] or [])], row[10] or {}, *row[11:])
+                (*row[:5], Leaf(*row[5:10]), [*map(_KeyIndex._make, row[10] or [])], row[11] or {}, *row[12:])
             )
             for row in self.ask(_TREE, *parts_of(name))
         ]

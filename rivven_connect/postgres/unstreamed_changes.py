@@ -73,6 +73,17 @@ def _was_not_altered(
     return bool(table.toast) or database.is_listed(table.oid, publication)
 
 
+def _was_only_truncated(database: Database, table: SourceTable, followed: FollowedTable, oid: int) -> bool:
+    """Whether a leaf's new file comes from a streamed TRUNCATE, and not from a rewrite in its transaction.
+
+    A TRUNCATE makes the file before any row is written to it. A rewrite writes the rows first.
+    """
+    leaf = table.leaves[oid]
+    if leaf.altered_by not in followed.truncated or table.attributes != followed.attributes:
+        return False
+    return not database.has_rows_before(table, oid, leaf.altered_by, leaf.altered_at + 1)
+
+
 def unstreamed_change(
     database: Database, table: SourceTable, followed: FollowedTable, publication: str, *, skip_truncates: bool
 ) -> str | None:
@@ -95,9 +106,11 @@ def unstreamed_change(
         if any(database.has_rows_before(table, oid, *attachment) for attachment in attachments):
             return "a partition was attached with rows"
         # A relation's initial relfilenode equals its OID.
-        if leaf.file == (file or oid) or leaf.altered_by in followed.truncated:
+        if leaf.file == (file or oid):
             continue
         if oid in followed.unused or _was_not_altered(database, table, followed, publication):
+            continue
+        if _was_only_truncated(database, table, followed, oid):
             continue
         if database.has_rows_before(table, oid, followed.horizon, 0):
             continue  # Old transaction ids survive only in rewrites that keep the rows, like VACUUM FULL.
