@@ -42,23 +42,37 @@ from rivven_client.failures import ClientFailed, NotAllowed
 from rivven_connect.postgres.database import Database, SourceTable, lsn_of
 from rivven_connect.postgres.hosts import Primary
 from rivven_connect.postgres.names import matches
+from rivven_connect.postgres.new_tables import may_lack_first_changes
 from rivven_connect.postgres.outbox import (
-    FollowedTable,
     Outbox,
     RowsRefused,
     SourcePosition,
     StopRequested,
     TableTopics,
 )
-from rivven_connect.postgres.settings import PostgresSettings, SourceStopped, TableBlocked, TableStopped
+from rivven_connect.postgres.settings import (
+    NewRunNeeded,
+    PostgresSettings,
+    SourceStopped,
+    TableBlocked,
+    TableStopped,
+)
 from rivven_connect.postgres.snapshot import Snapshot, Waiting
 from rivven_connect.postgres.standbys import absent_standby
 from rivven_connect.postgres.status import SnapshotProgress, SourceStatus
 from rivven_connect.postgres.stopped_tables import MISSED, StoppedTables, blocks_only
-from rivven_connect.postgres.stream import EPOCH_US, ChangeStream, StreamEnded, relation_of, rows_of, type_of
+from rivven_connect.postgres.stream import (
+    EPOCH_US,
+    ChangeStream,
+    Relation,
+    StreamEnded,
+    relation_of,
+    rows_of,
+    type_of,
+)
 from rivven_connect.postgres.tables import CatalogReading, FollowedTables
 from rivven_connect.postgres.timeline import RESTORED, check_end, check_origin, check_slot, origin_of
-from rivven_connect.postgres.values import Column
+from rivven_connect.postgres.unfollowed_changes import UnfollowedChanges
 from rivven_connect.postgres.writer import TableWriter
 
 COMMIT_S = 0.1
@@ -84,10 +98,6 @@ _change = struct.Struct(">xQ17xI").unpack_from
 _log = get_logger("rivven.connect")
 
 
-class NewRunNeeded(Exception):
-    """Restarts the source from its stored position, although nothing has failed."""
-
-
 def _may_be_denial(failure: ClientFailed | KafkaException) -> bool:
     """Whether a denied write can cause this failure. librdkafka then purges the transaction's records."""
     code = failure.code if isinstance(failure, ClientFailed) else failure.args[0].name()
@@ -103,6 +113,7 @@ class Capture:
     """
 
     _followed: FollowedTables
+    _unfollowed: UnfollowedChanges
     _reading: CatalogReading
     """The most recent reading of the database's catalog."""
     _due: CatalogReading | None
@@ -133,12 +144,10 @@ class Capture:
         self._position = SourcePosition({})
         self._tables: dict[int, SourceTable] = {}
         self._stopped = stopped_tables
-        self._left_out: dict[int, FollowedTable] = {}
-        """The stored state of the stopped tables, by OID."""
         self._topics: dict[str, TableTopics] = {}
         self._catalog_read_at = self._confirmed_at = 0.0
-        self._relations: dict[int, tuple[bytes, list[Column]]] = {}
-        """The replica identity and the columns that the stream has last announced, by OID."""
+        self._relations: dict[int, Relation] = {}
+        """The followed tables as the stream has last announced them, by OID."""
         self._root: SourceTable | None = None
         """The partitioned table of the last Relation message. The next such message names its partition."""
         self._writers: dict[int, TableWriter | None] = {}
@@ -205,6 +214,17 @@ class Capture:
         followed = self._followed = FollowedTables(
             self._name, self._settings, self._transforms, self._catalog, position, self._stopped.held
         )
+        self._unfollowed = UnfollowedChanges(
+            self._name,
+            self._settings,
+            masks=bool(self._transforms),
+            catalog=self._catalog,
+            outbox=self._outbox,
+            position=position,
+            followed=followed,
+            stopped=self._stopped,
+            open_topic=self._open_topic,
+        )
         if position.tables:  # Commit now: if the checks stop the source, the fix must show as a change.
             self._commit()
         self._reading = reading = followed.read_catalog()
@@ -216,12 +236,15 @@ class Capture:
         self._reading = reading = followed.publish(reading)
         if reading.found.topics.keys() != self._topics.keys():
             raise NewRunNeeded
-        if not position.lsn:
+        is_first_run = not position.lsn
+        if is_first_run:
             position.lsn = self._make_slot()
         self._enable_failover()
         for table in reading.found.tables:
             if self._settings.snapshot == "never" and table.name not in position.tables:
                 position.tables[table.name] = followed.begin(table, reading, 0, complete=True)
+                if not is_first_run:
+                    self._check_first_changes(table)
         followed.schedule_resnapshots(reading)
         self._commit()
         self._apply_catalog(reading)
@@ -230,23 +253,28 @@ class Capture:
         if due := [table for table in reading.found.tables if table.name not in complete]:
             self._snapshot(due)
 
+    def _check_first_changes(self, table: SourceTable) -> None:
+        """Says so if a table that is followed from now on, without a snapshot, has missed changes."""
+        name = table.name
+        if self._settings.names_outright(name) and name not in self._status.stopped_tables:
+            return  # An operator has added it, and wants no earlier rows.
+        if may_lack_first_changes(self._catalog, table, self._publication, self._position.passed_oid):
+            self._followed.mark_late(name)
+
     def _make_topics(self, topics: dict[str, str]) -> None:
-        skipped = f"{self._settings.topic_prefix or self._name}.skipped"
         for name, topic in topics.items():
-            skips = matches(self._settings.skip_bad_rows, name)
             try:
                 with blocks_only(name):
-                    self._make_topic(topic, skips=skips)
+                    self._open_topic(name, topic)
             except TableStopped as stopped:
                 self._hold(stopped)  # Go on, so that one run finds all such tables.
-            else:
-                self._topics[name] = TableTopics(topic, skipped if skips else None)
         if self._topics.keys() != topics.keys():
             raise NewRunNeeded
-        if any(each.skipped for each in self._topics.values()):
-            self._outbox.make_topic(skipped, 1, {"cleanup.policy": "delete"})
 
-    def _make_topic(self, topic: str, *, skips: bool) -> None:
+    def _open_topic(self, name: str, topic: str) -> TableTopics:
+        """Creates a table's topics. Raises SourceStopped if the runner cannot use them."""
+        skipped = f"{self._settings.topic_prefix or self._name}.skipped"
+        skips = matches(self._settings.skip_bad_rows, name)
         self._outbox.make_topic(topic)
         if not self._outbox.may_write(topic):
             raise SourceStopped(f"the runner may not write to {topic}; let its user produce to that topic")
@@ -254,6 +282,10 @@ class Capture:
             raise SourceStopped(
                 f"`skip_bad_rows` needs the size limit of {topic}; give the runner DESCRIBE_CONFIGS on it"
             )
+        if skips and not any(each.skipped for each in self._topics.values()):
+            self._outbox.make_topic(skipped, 1, {"cleanup.policy": "delete"})
+        self._topics[name] = TableTopics(topic, skipped if skips else None)
+        return self._topics[name]
 
     def _make_slot(self) -> int:
         if (slot := self._catalog.slot(self._slot)) is not None:
@@ -308,8 +340,6 @@ class Capture:
         self._followed.compare(reading)
         self._reading, self._catalog_read_at, self._status.end_lsn = reading, monotonic(), reading.lsn
         self._tables = {table.oid: table for table in reading.found.tables}
-        stored = self._position.tables
-        self._left_out = {stored[name].oid: stored[name] for name in reading.found.stopped if name in stored}
         self._show_stopped()
 
     def _refresh_catalog(self) -> None:
@@ -322,6 +352,7 @@ class Capture:
             reading.found.sets_tables
             or reading.found.sets_options
             or reading.found.topics != self._reading.found.topics
+            or {table.oid for table in reading.found.tables} != self._tables.keys()
         ):
             raise NewRunNeeded
         self._warn(reading)
@@ -491,6 +522,7 @@ class Capture:
     def _resnapshot_stale_tables(self, reading: CatalogReading) -> None:
         """Takes a new snapshot of each table whose topic may no longer match the table's rows."""
         self._due = None
+        self._followed.forget_departed(reading.found)
         self._followed.find_gaps(reading)
         if any(self._position.tables[name].stale for name in reading.found.topics):
             self._commit()
@@ -552,7 +584,7 @@ class Capture:
             self._transaction = None
             self._advance_to_lsn(end)
         elif kind == _RELATION:
-            self._apply_relation(_change(message)[1], *relation_of(message, _BODY + 4, self._catalog.codec))
+            self._apply_relation(_change(message)[1], relation_of(message, _BODY + 4, self._catalog.codec))
         elif kind == _TYPE:
             self._followed.dropped_types[_change(message)[1]] = type_of(message, _BODY + 4)
         elif kind == _TRUNCATE and self._is_unsent_change():
@@ -594,8 +626,7 @@ class Capture:
         if self._transaction is None:
             return
         if (table := self._tables.get(oid)) is None:
-            if (left_out := self._left_out.get(oid)) and self._transaction[0] >= left_out.lsn:
-                left_out.stale = MISSED
+            self._send_unfollowed(oid, op, lsn, before, after)
             return
         followed, (commit, at_us, txid) = self._position.tables[table.name], self._transaction
         mark = f"{commit} {lsn}"
@@ -626,14 +657,29 @@ class Capture:
         else:
             self._followed.mark_stale(table.name, "a change lacks a column of its key")
 
-    def _apply_relation(self, oid: int, replica_identity: bytes, columns: list[Column]) -> None:
+    def _send_unfollowed(
+        self, oid: int, op: str, lsn: int, before: list[Any] | None, after: list[Any] | None
+    ) -> None:
+        assert self._transaction is not None
+        commit, at_us, txid = self._transaction
+        writer = self._unfollowed.writer_for(oid, commit, txid, self._reading.found)
+        if writer is None or (op == "t" and self._settings.skip_truncates):
+            return
+        mark = f"{commit} {lsn}"
+        if self._suspects is None or mark in self._suspects:
+            writer.write(mark, op, before, after, lsn, txid, at_us + EPOCH_US, "false", self._last_commit)
+            self._uncommitted += 1
+
+    def _apply_relation(self, oid: int, relation: Relation) -> None:
         """Records a table's columns from a Relation message. The catalog may already show later ones."""
         root, self._root = self._root, None
         if (table := self._tables.get(oid)) is not None:
-            self._relations[oid] = replica_identity, columns
+            self._relations[oid] = relation
             self._writers.pop(oid, None)
             self._root = table if table.partitioned else None
-        elif root is not None and self._transaction is not None:
+            return
+        self._unfollowed.announce(oid, relation)
+        if root is not None and self._transaction is not None:
             # Remember the partition now, because it may be dropped before the catalog is next read.
             followed = self._position.tables[root.name]
             followed.unused.discard(oid)
@@ -649,7 +695,7 @@ class Capture:
             raise
         if (table.oid, table.columns) != (known.oid, known.columns):
             self._refresh_catalog()  # A masked column may have been renamed.
-        replica_identity, columns = self._relations[known.oid]
+        _, replica_identity, columns = self._relations[known.oid]
         self._followed.compare_types(table.name, table.types)
         self._enums[known.oid] = [
             (index, column.type_oid, labels)

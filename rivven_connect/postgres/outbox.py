@@ -129,6 +129,8 @@ class SourcePosition(msgspec.Struct):
 
     None in positions that older versions stored.
     """
+    passed_oid: int = 0
+    """The highest OID of a table whose changes were passed over, or went to a topic that it no longer has."""
 
 
 class TableTopics(NamedTuple):

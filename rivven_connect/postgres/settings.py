@@ -34,6 +34,10 @@ class TableBlocked(TableStopped):
     """
 
 
+class NewRunNeeded(Exception):
+    """Restarts the source from its stored position, although nothing has failed."""
+
+
 class PostgresTls(Struct, frozen=True, forbid_unknown_fields=True):
     """How the connections to the database are protected. The modes are those of libpq."""
 

@@ -15,11 +15,11 @@ from rivven.telemetry.logs import get_logger
 from rivven_client.connection import Connection
 from rivven_client.failures import ClientFailed, NotAllowed, from_kafka_error
 from rivven_connect.masking import Unwritable
-from rivven_connect.postgres.capture import Capture, NewRunNeeded
+from rivven_connect.postgres.capture import Capture
 from rivven_connect.postgres.database import START_OVER, Database
 from rivven_connect.postgres.hosts import primary_of, watch_for_promotion
 from rivven_connect.postgres.outbox import Outbox, StopRequested
-from rivven_connect.postgres.settings import SourceStopped
+from rivven_connect.postgres.settings import NewRunNeeded, SourceStopped
 from rivven_connect.postgres.status import SourceStatus
 from rivven_connect.postgres.stopped_tables import StoppedTables
 from rivven_connect.postgres.stream import StreamEnded

@@ -10,13 +10,13 @@ import ctypes
 import select
 import struct
 from ctypes import POINTER, byref, c_char_p, c_int, c_void_p
-from typing import Any
+from typing import Any, NamedTuple
 
 import psycopg2
 from psycopg2 import _psycopg
 
 from rivven_connect.postgres.database import Database, decode_text
-from rivven_connect.postgres.names import quoted
+from rivven_connect.postgres.names import name_of, quoted
 from rivven_connect.postgres.values import UNCHANGED, Column, Type
 
 EPOCH_US = 946_684_800_000_000
@@ -39,6 +39,14 @@ _free = _function("PQfreemem", None)
 _result = _function("PQgetResult", c_void_p)
 _field = _function("PQresultErrorField", c_char_p, c_int)
 _clear = _function("PQclear", None)
+
+
+class Relation(NamedTuple):
+    """A table as it was at the changes that follow its Relation message."""
+
+    name: str
+    replica_identity: bytes
+    columns: list[Column]
 
 
 class StreamEnded(psycopg2.OperationalError):
@@ -100,9 +108,10 @@ def type_of(data: bytes, at: int) -> Type:
     return Type() if data[at] else Type(data[at + 1 : -1].decode())
 
 
-def relation_of(data: bytes, at: int, codec: str) -> tuple[bytes, list[Column]]:
-    """Parses a Relation message from `at`, after the OID. Returns the replica identity and the columns."""
-    at = data.index(0, data.index(0, at) + 1) + 1
+def relation_of(data: bytes, at: int, codec: str) -> Relation:
+    """Parses a Relation message from `at`, after the OID."""
+    schema, table, _ = data[at:].split(b"\0", 2)
+    at += len(schema) + len(table) + 2
     identity, count = struct.unpack_from(">cH", data, at)
     at += 3
     columns = []
@@ -112,7 +121,7 @@ def relation_of(data: bytes, at: int, codec: str) -> tuple[bytes, list[Column]]:
         name = decode_text(data[at + 1 : end], codec)
         columns.append(Column(name, type_oid, modifier, identity=bool(data[at] & 1)))
         at = end + 9
-    return identity, columns
+    return Relation(name_of(decode_text(schema, codec), decode_text(table, codec)), identity, columns)
 
 
 def rows_of(data: bytes, at: int, codec: str) -> tuple[list[Any] | None, list[Any] | None]:

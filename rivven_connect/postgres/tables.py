@@ -22,6 +22,7 @@ from rivven_connect.postgres.names import parts_of
 from rivven_connect.postgres.outbox import FollowedTable, SourcePosition
 from rivven_connect.postgres.settings import PostgresSettings, SourceStopped, TableBlocked, TableStopped
 from rivven_connect.postgres.stopped_tables import MISSED
+from rivven_connect.postgres.stream import Relation
 from rivven_connect.postgres.unstreamed_changes import (
     has_altered_type,
     leaves_of,
@@ -125,6 +126,10 @@ class FollowedTables:
         for name, followed in list(position.tables.items()):
             if name in found.stopped:
                 continue
+            if name not in found.topics:
+                position.passed_oid = max(position.passed_oid, followed.oid)
+                if self._settings.selects(name):  # The stream may still have changes of it.
+                    continue
             if name not in found.topics or (followed.topic or found.topics[name]) != found.topics[name]:
                 _log.info("the source no longer writes a table to its topic", table=name)
                 del position.tables[name]
@@ -136,6 +141,12 @@ class FollowedTables:
             self._transforms = [*self._transforms, _mask_of(gone)]
             self._masking = Masking(self._transforms)
         position.masked = [*gone, *self._fields]
+
+    def forget_departed(self, found: Findings) -> None:
+        """Forgets the tables that were dropped or renamed. The stream must have reached this reading."""
+        for name in self._position.tables.keys() - found.topics.keys() - found.stopped.keys():
+            _log.info("the source no longer writes a table to its topic", table=name)
+            del self._position.tables[name]
 
     def schedule_resnapshots(self, reading: CatalogReading) -> None:
         """Schedules a new snapshot for each table that has a new label in the setting `resnapshot`.
@@ -164,6 +175,10 @@ class FollowedTables:
             if followed.stale and not followed.complete:  # The operator has asked for a snapshot.
                 continue
             anew = f"for a new snapshot of it, give {table.name} a new label in `resnapshot`"
+            if followed.oid != table.oid and not never and not self._settings.names_outright(table.name):
+                self.mark_stale(table.name, "it was replaced by another table")  # A pattern takes any table.
+                followed.complete = False
+                continue
             if followed.oid != table.oid:
                 raise TableStopped(table.name, f"{table.name} was replaced by another table; {anew}")
             if never and followed.stale == MISSED:
@@ -217,6 +232,12 @@ class FollowedTables:
             younger = {oid: leaf for oid, leaf in (followed.leaves or {}).items() if not leaf[0] and not skip}
             followed.leaves, followed.horizon = younger | leaves_of(table), reading.horizon
 
+    def mark_late(self, name: str) -> None:
+        _log.warning(
+            f"the topic of {name} may lack the changes from before the source found or published the table; "
+            f"give {name} a new label in `resnapshot`"
+        )
+
     def mark_stale(self, name: str, reason: str) -> None:
         followed = self._position.tables[name]
         if self._settings.snapshot == "never":
@@ -265,7 +286,7 @@ class FollowedTables:
     def envelope(self, table: SourceTable) -> Envelope:
         """Returns the `Envelope`, which converts the table's snapshot rows to records in Debezium's
         format."""
-        return self._envelope(table, table.columns, self._masking)
+        return self._envelope(table.name, table.columns, self._masking)
 
     def envelope_at_change(
         self, table: SourceTable, replica_identity: bytes, columns: list[Column], txid: int
@@ -291,17 +312,38 @@ class FollowedTables:
             )
             for column in columns
         ]
+        return self._streamed_envelope(table.name, columns, followed.known)
+
+    def envelope_of_departed(self, relation: Relation, followed: FollowedTable | None) -> Envelope:
+        """Returns the `Envelope` for the changes of a table that the catalog no longer has.
+
+        Raises SourceStopped if its key differs from that of its earlier records.
+        """
+        identity = [column.name for column in relation.columns if column.identity]
+        if followed is None:
+            key = [] if relation.replica_identity == b"f" else identity
+        elif set(followed.key) <= set(identity):
+            key = followed.key
+        else:
+            raise SourceStopped("its key has changed")
+        columns = [
+            column._replace(key=key.index(column.name) + 1 if column.name in key else 0, nullable=True)
+            for column in relation.columns
+        ]
+        return self._streamed_envelope(relation.name, columns, followed.known if followed else set())
+
+    def _streamed_envelope(self, name: str, columns: list[Column], known: set[str]) -> Envelope:
         # Mask columns that the catalog never showed: a migration may have briefly renamed a masked one.
-        masking, known = self._masking, followed.known
+        masking = self._masking
         strange = [each.name for each in columns if each.name not in known and not each.left_out]
         if known and strange:
             masking = Masking([*self._transforms, _mask_of([*map(pointer_to, strange)])])
-        return self._envelope(table, columns, masking)
+        return self._envelope(name, columns, masking)
 
-    def _envelope(self, table: SourceTable, columns: list[Column], masking: Masking) -> Envelope:
+    def _envelope(self, name: str, columns: list[Column], masking: Masking) -> Envelope:
         settings, rows = self._settings, self._catalog.ask(TYPES_QUERY, [each.type_oid for each in columns])
         prefix, types = settings.topic_prefix or self._name, self.dropped_types | types_of(rows)
-        return Envelope(prefix, settings.database, *parts_of(table.name), columns, types, masking)
+        return Envelope(prefix, settings.database, *parts_of(name), columns, types, masking)
 
 
 def _key_at_change(

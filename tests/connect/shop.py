@@ -74,6 +74,12 @@ class Shop:
         with self.running(*tables, **more) as source:
             return line_of(source)
 
+    def stop_of(self, table):
+        """Why the running source leaves out this table, once it does."""
+        return until(
+            lambda: self.source.result() if self.source.done() else self.status.stopped_tables.get(table)
+        )
+
     def follow_advice(self, fault, *tables, **more):
         """Run the statement with which the source's line ends."""
         line = self.refusal(*tables, **more)

@@ -558,7 +558,9 @@ def test_new_postgres_snapshot_does_not_unmask_a_renamed_column(shop):
     shop.sql(f"{ROWS}; {EVENTS}")
     shop.stream("orders", "events", transforms=mask)
     shop.sql("alter table orders rename note to remark")
-    assert "is now remark" in shop.refusal("orders", "events", transforms=mask, resnapshot={"*": 1})
+    with shop.running("orders", "events", transforms=mask, resnapshot={"*": 1}):
+        assert "is now remark" in shop.stop_of("public.orders")
+    assert [after["note"] for _, after in brief(shop.read(3))] == 3 * ["****"]
 
 
 def written(shop, topic):
@@ -643,11 +645,11 @@ def test_postgres_source_replaces_invalid_text_bytes_except_in_a_key(postgres, b
     shop = Shop(postgres, broker, f"encoding '{encoding}' template template0")
     odd = f"convert_from('\\xf681', '{encoding}')"
     shop.sql(f'create table "tö" ("nö" text primary key); insert into orders values (1, {odd})')
-    with shop.streaming("orders", "tö") as source:
+    with shop.streaming("orders", "tö"):
         shop.sql(f"insert into orders values (2, {odd}), (3, 'Köln')")
         assert [after["note"] for _, after in brief(shop.read(3))] == [text, text, "Köln"]
         shop.sql(f'insert into "tö" values ({odd})')
-        assert "give its table a new label in `resnapshot`" in line_of(source)
+        assert "give its table a new label in `resnapshot`" in shop.stop_of("public.tö")
     shop.sql("""update "tö" set "nö" = 'ö'""")
     with shop.streaming("orders", "tö", resnapshot={"tö": "mended"}, skip_bad_rows=["tö"]):
         shop.sql(f"""insert into "tö" values ({odd}), ('ü')""")
@@ -663,7 +665,8 @@ def test_postgres_resnapshot_setting_snapshots_a_table_once_per_label(shop):
     shop.stream("orders", "events")
     shop.sql("drop table orders; create table orders (id int primary key); insert into orders values (2)")
     shop.sql("insert into events values (2)")
-    assert "give public.orders a new label in `resnapshot`" in shop.refusal("orders", "events")
+    with shop.running("orders", "events"):
+        assert "give public.orders a new label in `resnapshot`" in shop.stop_of("public.orders")
     shop.stream("orders", "events", resnapshot={"orders": "swapped"})
     with shop.streaming("orders", "events", resnapshot={"orders": "swapped"}):
         shop.sql("insert into orders values (4)")
@@ -721,3 +724,11 @@ def test_postgres_source_resumes_from_the_previous_releases_position_and_writes_
         assert records(shop.name) == records(f"old{shop.name}")
         shop.sql("insert into events values (3)")
         assert [value["op"] for _, value in shop.read(3, "events")] == list("rrcc")
+
+
+@pytest.mark.nightly
+def test_truncating_and_reloading_a_partitioned_table_triggers_no_snapshot(shop):
+    shop.sql(EVENTS)
+    with shop.streaming("events"):
+        shop.sql("truncate events; insert into events values (1), (11)")
+        assert judged(shop, "events", 2) == "rrt" + 6 * "c"

@@ -178,9 +178,12 @@ def test_postgres_source_notices_a_renamed_column_whose_name_another_table_still
     shop.sql("create table sales (like orders including all)")
     shop.stream("orders", "sales", transforms=mask("note"))
     shop.sql("alter table orders rename note to remark; insert into orders values (1, 'secret')")
-    assert "note of public.orders is now remark" in shop.refusal("orders", "sales", transforms=mask("note"))
+    with shop.running("orders", "sales", transforms=mask("note")):
+        assert "note of public.orders is now remark" in shop.stop_of("public.orders")
+        shop.sql("insert into sales values (1)")
+        shop.read(1, "sales")
     with shop.streaming("orders", "sales", transforms=mask("note", "remark")):
-        assert brief(shop.read(1)) == [("c", {"id": 1, "remark": "****"})]
+        assert brief(shop.read(1)) == [("r", {"id": 1, "remark": "****"})]
 
 
 @pytest.mark.nightly

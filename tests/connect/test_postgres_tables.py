@@ -1,9 +1,11 @@
 """Tables that are unfit or new, beside others that go on, on a real PostgreSQL and a real broker."""
 
+from types import SimpleNamespace
+
 import pytest
 
 from rivven_client.admin.topics import alter_topic, create_topic
-from rivven_connect.postgres import capture, stopped_tables
+from rivven_connect.postgres import capture, stopped_tables, tables, unfollowed_changes
 from tests.connect.changes import brief
 from tests.connect.postgres import PASSWORD, Postgres
 from tests.connect.shop import Shop, line_of
@@ -167,3 +169,103 @@ def test_without_snapshots_a_refused_row_loses_nothing_and_a_gap_needs_a_label(s
         orders_go_on(shop)
     with shop.streaming("*", resnapshot={"notes": 1}, **options):
         is_repaired(shop)
+
+
+@pytest.fixture
+def warnings(monkeypatch):
+    lines = []
+    for module in (tables, unfollowed_changes):
+        monkeypatch.setattr(module, "_log", SimpleNamespace(warning=lines.append, info=lambda *_, **__: None))
+    return lines
+
+
+def operations(shop, last, table):
+    return [each and (each[0], each[1] and each[1]["id"]) for each in brief(shop.read(last, table))]
+
+
+@pytest.mark.nightly_variants
+@pytest.mark.parametrize("published", ["all tables", "tables in schema public"])
+@pytest.mark.parametrize("is_down", [False, True])
+def test_first_changes_of_new_and_departed_tables_arrive(shop, monkeypatch, warnings, published, is_down):
+    def migrate():
+        shop.sql(f"{NOTES}; update notes set note = 'c' where id = 1; insert into notes values (3)")
+        shop.sql(NOTES.replace("notes", "brief") + "; drop table brief")
+        shop.sql(NOTES.replace("notes", "moved") + "; alter table moved set schema s")
+        shop.sql(NOTES.replace("notes", "draft") + "; alter table draft rename to final")
+        shop.sql("insert into orders values (1); drop table orders")
+
+    monkeypatch.setattr(capture, "CATALOG_S", 1000)
+    shop.sql(f"create schema s; create publication p for {published}")
+    with shop.streaming("*", publication="p", snapshot="never"):
+        if not is_down:
+            migrate()
+            shop.read(1)
+    if is_down:
+        migrate()
+    with shop.streaming("*", publication="p", snapshot="never"):
+        assert operations(shop, 1, "orders") == [("c", 1)]
+        assert operations(shop, 3, "notes") == [("c", 1), ("c", 2), ("u", 1), ("c", 3)]
+        for table in ("brief", "moved", "final"):
+            assert operations(shop, 2, table) == [("c", 1), ("c", 2)]
+        assert not late_tables(shop, warnings)
+
+
+def late_tables(shop, warnings):
+    return {line.split()[3] for line in warnings if "may lack" in line}
+
+
+@pytest.mark.nightly
+@pytest.mark.parametrize("snapshot", ["initial", "chunked"])
+def test_new_departed_and_replaced_tables_beside_snapshots(shop, warnings, snapshot):
+    shop.sql("create publication p for all tables")
+    with shop.streaming("*", publication="p", snapshot=snapshot):
+        shop.sql(NOTES.replace("notes", "brief") + f"; drop table brief; {NOTES}")
+        shop.agrees("notes")
+        assert operations(shop, 2, "brief") == [("c", 1), ("c", 2)]
+        shop.sql(f"drop table notes; {NOTES}; delete from notes where id = 1")
+        shop.agrees("notes")
+    assert any("public.brief was dropped or renamed" in line for line in warnings)
+
+
+@pytest.mark.nightly
+def test_departed_partition_of_an_excluded_table_is_not_written(shop, warnings):
+    shop.sql("create publication p for all tables")
+    shop.sql("create table secrets (id int primary key) partition by list (id)")
+    with shop.streaming("*", publication="p", exclude_tables=["secrets"]):
+        shop.sql(
+            "create table part partition of secrets default; "
+            "insert into secrets values (1); drop table secrets"
+        )
+        orders_go_on(shop)
+    assert any("public.part" in line and "are missing" in line for line in warnings)
+    with admin_of(shop.broker) as admin:
+        assert f"{shop.name}.public.part" not in str(admin.topics())
+
+
+@pytest.mark.nightly_variants
+@pytest.mark.parametrize("options", [{}, {"publication": "p"}], ids=["published late", "selected late"])
+def test_without_snapshots_the_source_names_a_table_whose_first_changes_it_lacks(shop, warnings, options):
+    shop.sql("create schema s; create publication p for all tables")
+    with shop.streaming("*", snapshot="never", **options):
+        shop.sql(f"set search_path = s; {NOTES}")
+        orders_go_on(shop)
+        shop.sql("alter table s.notes set schema public; create table unused (id int primary key)")
+        wait(shop, lambda: late_tables(shop, warnings))
+        shop.sql("insert into notes values (3)")
+        assert operations(shop, 3, "notes") == [("c", 3)]
+        assert late_tables(shop, warnings) == {"public.notes"}
+
+
+@pytest.mark.nightly_variants
+@pytest.mark.parametrize(
+    "rest",
+    [
+        "alter table counts alter n type int using n + 1",
+        "alter table counts set unlogged; update counts set n = 7; alter table counts set logged",
+    ],
+)
+def test_rewrite_in_the_transaction_of_a_truncate_gets_a_snapshot(shop, rest):
+    shop.sql("create table counts (id int primary key, n int); create publication p for all tables")
+    with shop.streaming("counts", publication="p"):
+        shop.sql(f"truncate counts; insert into counts values (1, 1); {rest}")
+        shop.agrees("counts")
