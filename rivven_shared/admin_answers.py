@@ -1662,6 +1662,7 @@ class TopicMasks(TypedDict):
     on_read: bool
     on_write: bool
     on_detection: bool
+    write_mask_removed_ms: NotRequired[int | None]
     compacted: bool
     erased: bool
     erasable: bool

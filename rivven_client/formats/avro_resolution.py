@@ -2,21 +2,22 @@
 
 - In a union it takes the first branch with the writer's short name, although another has its full name.
 - It returns a field's default without the logical type, so that a date is a number.
+- It fails where the writer defines a type that the reader's union only names, or the other way round.
 
-Both are corrected in the schemas, once for each writer's schema, so that no record pays for it. The schemas
+All are corrected in the schemas, once for each writer's schema, so that no record pays for it. The schemas
 must be whole: without references to others, and with full names.
 """
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from contextlib import suppress
 from copy import deepcopy
 from typing import Any
 
 NAMED = ("record", "error", "enum", "fixed")
 
-_SAME_NAME, _ALIAS, _SAME_SHORT_NAME, _NO_MATCH = range(4)
+_SAME_NAME, _ALIAS, SAME_SHORT_NAME, NO_MATCH = range(4)
 _DEFAULTS: dict[str, type | tuple[type, ...]] = {
     "null": type(None),
     "boolean": bool,
@@ -58,7 +59,18 @@ def parse_for_resolution(avro: Any, writer: Any, reader: Any) -> tuple[Any, Any]
         for field in record.get("fields", ()):
             if "default" in field:
                 field["default"] = _convert_default(field["default"], field["type"], named, avro)
+    _refer_by_name(writer)
+    _refer_by_name(reader)
     return writer, reader
+
+
+def _refer_by_name(parsed: dict[str, Any]) -> None:
+    """Replaces each definition within a parsed schema by its name, under which fastavro has kept it."""
+
+    def refer(node: Any) -> Any:
+        return node["name"] if isinstance(node, dict) and node["type"] in NAMED else node
+
+    _replace_parts(parsed, refer)
 
 
 def _nodes(node: Any) -> Iterator[Any]:
@@ -84,12 +96,12 @@ def _add_aliases(writer: Any, reader: Any) -> dict[str, str]:
     unions = [_named_branches(node, named) for node in _nodes(reader) if isinstance(node, list)]
     renamed: dict[str, str] = {}
     for written in named_types(writer):
-        ranks = {name: _rank_match(written, node) for name, node in named.items()}
-        matching = {name for name, rank in ranks.items() if rank != _NO_MATCH}
+        ranks = {name: rank_match(written, node) for name, node in named.items()}
+        matching = {name for name, rank in ranks.items() if rank != NO_MATCH}
         wrong: set[str] = set()
         for union in unions:
             rivals = matching.intersection(union)
-            best = min((ranks[name] for name in rivals), default=_NO_MATCH)
+            best = min((ranks[name] for name in rivals), default=NO_MATCH)
             wrong.update(name for name in rivals if ranks[name] > best)
         if wrong:
             new_name = renamed[written["name"]] = f"{written['name']}__{len(renamed)}"
@@ -103,7 +115,7 @@ def _named_branches(union: list[Any], named: dict[str, Any]) -> list[str]:
     return [name for name in names if isinstance(name, str) and name in named]
 
 
-def _rank_match(written: dict[str, Any], wanted: dict[str, Any]) -> int:
+def rank_match(written: dict[str, Any], wanted: dict[str, Any]) -> int:
     """Returns how well a reader's named type matches a writer's. Lower is better."""
     name, aliases = written["name"], wanted.get("aliases", ())
     short_name = name.rpartition(".")[2]
@@ -112,8 +124,8 @@ def _rank_match(written: dict[str, Any], wanted: dict[str, Any]) -> int:
     if name in aliases or (short_name in aliases and _namespace(name) == _namespace(wanted["name"])):
         return _ALIAS
     if short_name in (wanted["name"].rpartition(".")[2], *aliases):
-        return _SAME_SHORT_NAME
-    return _NO_MATCH
+        return SAME_SHORT_NAME
+    return NO_MATCH
 
 
 def _namespace(name: str) -> str:
@@ -126,16 +138,21 @@ def _rename_types(schema: Any, names: dict[str, str]) -> Any:
     def rename(node: Any) -> Any:
         return names.get(node, node) if isinstance(node, str) else node
 
+    for node in list(named_types(schema)):
+        node["name"] = rename(node["name"])
+    _replace_parts(schema, rename)
+    return schema
+
+
+def _replace_parts(schema: Any, other: Callable[[Any], Any]) -> None:
+    """Replaces, in place, the type of each branch, item, value and field in a schema by `other` of it."""
     for node in list(_nodes(schema)):
         if isinstance(node, list):
-            node[:] = map(rename, node)
+            node[:] = map(other, node)
             continue
-        node.update(
-            {member: rename(node[member]) for member in ("name", "items", "values") if member in node}
-        )
+        node.update({member: other(node[member]) for member in ("items", "values") if member in node})
         for field in node.get("fields", ()):
-            field["type"] = rename(field["type"])
-    return schema
+            field["type"] = other(field["type"])
 
 
 def _convert_default(default: Any, node: Any, named: dict[str, Any], avro: Any) -> Any:

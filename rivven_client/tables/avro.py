@@ -3,16 +3,16 @@
 from __future__ import annotations
 
 import json
-from collections.abc import Callable, Iterator
-from contextlib import suppress
+from collections.abc import Callable
 from functools import reduce
+from itertools import product, starmap
 from typing import Any
 
 import pyarrow as pa
 
 from rivven_client.avro_format import Avro, whole_schema
-from rivven_client.failures import WrongArgument
-from rivven_client.formats.avro_resolution import named_types
+from rivven_client.formats.avro_resolution import NO_MATCH, SAME_SHORT_NAME, rank_match
+from rivven_client.tables.avro_readers import FlatSchema, Reader, flatten
 from rivven_client.tables.columns import (
     DEPTH_MAX,
     JSON,
@@ -24,6 +24,7 @@ from rivven_client.tables.columns import (
     merge_types,
     struct,
 )
+from rivven_client.tables.registered_schema import RegisteredSchema
 
 _TYPES = {
     "null": UNKNOWN,
@@ -49,49 +50,41 @@ _LOGICAL = {
     "long local-timestamp-nanos": pa.timestamp("ns"),
 }
 
+_Versions = tuple[Reader, RegisteredSchema]
+"""The reader of one type of record in a topic, and that type's newest schema."""
+
 
 class AvroVersions:
-    """Gives each Avro schema of a topic its Arrow type and decoder.
-
-    Add schemas from newest to oldest, so that older ones get the field names and defaults of newer ones.
-    """
+    """Gives each Avro schema of a topic its Arrow type and decoder. Add schemas from newest to oldest."""
 
     def __init__(self) -> None:
-        self._names: dict[tuple[str, str], str] = {}
-        self._defaults: dict[str, dict[str, Any]] = {}
+        self._readers: list[_Versions] = []
 
-    def add(self, text: str, references: list[tuple[str, str]]) -> tuple[Type, Callable[[bytes], Any]]:
-        root = whole_schema(json.loads(text), [json.loads(other) for _, other in references])
-        named = {node["name"]: node for node in named_types(root)}
-        for record in named.values():
-            self._rename(record)
-        kind, load = _type(root, named, ()), Avro().reader(json.dumps(root), list)
-        if not isinstance(root, dict) or "fields" not in root:
-            return kind, load
-        newer = self._defaults.get(root["name"], {})
-        self._defaults[root["name"]] = dict(_defaults(root)) | newer
-        return kind, (lambda payload: newer | load(payload)) if newer else load
+    def add(self, schema: RegisteredSchema) -> tuple[Type, Callable[[bytes], Any]]:
+        others = [json.loads(other) for _, other in schema.references]
+        whole = whole_schema(json.loads(schema.text), others)
+        load = Avro().reader(json.dumps(whole), list)  # An invalid schema raises before it widens a reader.
+        writer = flatten(whole)
+        if newer := self._find_reader(writer, schema):
+            reader, newest = newer
+        else:
+            reader, newest = Reader(), schema
+            self._readers.append((reader, newest))
+        wanted = reader.widen(writer)
+        if not schema.is_copy_of(newest):
+            load = Avro(json.dumps(wanted.whole())).reader(json.dumps(writer.whole()), list)
+        return _type(wanted.root, dict(wanted.named), ()), load
 
-    def _rename(self, record: dict[str, Any]) -> None:
-        taken = {field["name"] for field in record.get("fields", ())}
-        for field in record.get("fields", ()):
-            if (name := self._names.get((record["name"], field["name"]), field["name"])) not in taken:
-                field["name"] = name
-                taken.add(name)
-            for alias in field.get("aliases", ()):
-                self._names.setdefault((record["name"], alias), field["name"])
-
-
-def _defaults(record: dict[str, Any]) -> Iterator[tuple[str, Any]]:
-    """Yields the name and default value of each field of an Avro record that has one.
-
-    Each default is encoded and decoded again, which applies its logical type.
-    """
-    for field in record["fields"]:
-        if field.get("default") is not None:
-            alone = whole_schema({"type": "record", "name": "rivven.Default", "fields": [field]}, [record])
-            with suppress(WrongArgument):  # fastavro cannot write a default of bytes.
-                yield from Avro().reader(json.dumps(alone), list)(Avro(alone).encode({})).items()
+    def _find_reader(self, writer: FlatSchema, schema: RegisteredSchema) -> _Versions | None:
+        """Returns the reader of the newer versions of this schema, if there are any."""
+        found: dict[int, _Versions] = {}
+        for reader, newest in self._readers:
+            pairs = product(writer.outermost(), reader.outermost())
+            rank = min(starmap(rank_match, pairs), default=NO_MATCH)
+            # Avro ignores namespaces, but one topic may hold both `orders.Created` and `users.Created`.
+            if rank < SAME_SHORT_NAME or (rank == SAME_SHORT_NAME and schema.may_share_a_subject(newest)):
+                found.setdefault(rank, (reader, newest))
+        return found[min(found)] if found else None
 
 
 def _type(node: Any, named: dict[str, Any], within: tuple[str, ...]) -> Type:

@@ -16,6 +16,7 @@ import pyarrow as pa
 from rivven_client.connection import POLL_S, Connection
 from rivven_client.failures import ClientFailed, Refused, WrongArgument
 from rivven_client.fork_and_exit import inherited_client_error
+from rivven_client.tables.blind_spots import BlindSpots
 from rivven_client.tables.column_uses import Uses
 from rivven_client.tables.columns import unique_names
 from rivven_client.tables.masks import Masks, mark_columns
@@ -71,6 +72,7 @@ class QueryEngine:
         self._memory_limit = memory_limit
         self._tables: list[TopicTable] = []
         self._masks: list[Masks] = []
+        self._blind_spots: list[BlindSpots] = []
         self._plan: QueryPlan | None = None
         self._pid = os.getpid()
         self._thread = ThreadPoolExecutor(1, "rivven-query")
@@ -92,7 +94,8 @@ class QueryEngine:
     def warnings(self) -> list[str]:
         """Returns the warnings that say why the query's result may be wrong."""
         masks = filter(None, map(Masks.warning, self._masks))
-        return [*masks, *map(str, self.left_out), *(self._plan.warnings() if self._plan else ())]
+        unseen = [warning for each in self._blind_spots for warning in each.warnings()]
+        return [*masks, *map(str, self.left_out), *unseen, *(self._plan.warnings() if self._plan else ())]
 
     def start(self, sql: str, parameters: Sequence[Any], options: TableOptions, each: str = "") -> None:
         """Reads the topics to find their columns, and starts the SQL statement.
@@ -107,6 +110,7 @@ class QueryEngine:
         for table in self._tables:
             table.infer_columns(None if options.latest_per_key else peek)
             self._masks.append(Masks(self._reader.connection, table, columns=bool(uses.describes)))
+            self._blind_spots.append(BlindSpots(table, uses, tree))
         plan = QueryPlan(uses, self._tables)
         texts = self._call(self._rewritten, sql, tree, uses, plan)
         self._view = _LATEST if options.latest_per_key else _ALL

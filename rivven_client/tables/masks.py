@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
+from datetime import UTC, datetime
 from typing import Any
 
 import pyarrow as pa
@@ -19,6 +20,8 @@ from rivven_client.tables.topic import TopicTable
 ASK_S = 5.0
 """How long a query waits for the Admin API, which it can do without."""
 MASKED, PERHAPS = "masked", "may be masked"
+
+_OUTAGES = (FailureKind.UNREACHABLE, FailureKind.TIMEOUT, FailureKind.BUSY)
 
 
 class Masks:
@@ -38,11 +41,17 @@ class Masks:
                 if columns and (table.masked or self._answer["on_read"] or self._masks_on_write):
                     self._answer = topic_masks(api, table.topic, query={"columns": "true"})
             except ClientFailed as failure:
-                self._silent = failure.kind in (FailureKind.UNREACHABLE, FailureKind.TIMEOUT)
+                self._silent = failure.kind in _OUTAGES
 
     @property
     def _masks_on_write(self) -> bool:
         return bool(self._answer.get("on_write") or self._answer.get("on_detection"))
+
+    @property
+    def _was_masked_on_write(self) -> bool:
+        """Whether the query has records from before the removal of a mask on write."""
+        removed_ms = self._answer.get("write_mask_removed_ms")
+        return removed_ms is not None and self.table.earliest_ms <= removed_ms
 
     @property
     def _read(self) -> bool:
@@ -50,6 +59,12 @@ class Masks:
 
     def warning(self) -> str:
         if not self._read and not self._masks_on_write:
+            if self._was_masked_on_write:
+                removed = datetime.fromtimestamp(self._answer["write_mask_removed_ms"] / 1000, UTC)
+                return (
+                    f"{self.table.topic}: records from before {removed:%Y-%m-%dT%H:%M:%SZ} may be stored "
+                    "masked by a rule that is gone, so sums and searches may be wrong"
+                )
             unknown = f"{self.table.topic}: the Admin API did not say whether it has a mask on write"
             return unknown if self._silent else ""
         how = "you read it masked" if self._read else "its records are stored masked"

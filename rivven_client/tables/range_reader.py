@@ -111,6 +111,12 @@ class RangeReader:
         self.stopped = threading.Event()
         self._appetites: dict[str, _Appetite] = {}
 
+    def with_aborted(self) -> RangeReader:
+        """Returns a reader that also gets aborted and open transactions, and that stops with this one."""
+        other = RangeReader(self.connection, self._progress, aborted=True)
+        other.stopped = self.stopped
+        return other
+
     def read(
         self, topic: str, ranges: Ranges, doing: str, client_id: str = ""
     ) -> Generator[list[Any], None, None]:

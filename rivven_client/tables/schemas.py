@@ -2,24 +2,25 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager, suppress
 from functools import cached_property
-from typing import Any, NamedTuple
+from typing import Any
 
 import msgspec
 
 from rivven_client.connection import Connection
-from rivven_client.failures import ClientFailed, FailureKind
-from rivven_client.formats.registry import RegistryApi, context_of
+from rivven_client.failures import ClientFailed, FailureKind, WrongArgument
+from rivven_client.formats.registry import RegistryApi
 from rivven_client.formats.schema_ids import SchemaId, split_indexes
 from rivven_client.formats.schemas import import_optional
 from rivven_client.tables.columns import MISFITS, UNKNOWN, Type, decoded_json, merge_types, widen_type
 from rivven_client.tables.json_schema import declared_type
+from rivven_client.tables.registered_schema import LASTING, RegisteredSchema
 
 SCHEMAS_MAX = 1000
 """How many schema ids of a topic are looked up, and how many Protobuf messages are told apart."""
 
-_LASTING = (FailureKind.NOT_FOUND, FailureKind.DENIED, FailureKind.INVALID)
 _Writer = tuple[SchemaId, tuple[int, ...]]
 """Identifies what a record was written with: its schema id and, in Protobuf, its message indexes."""
 
@@ -28,10 +29,16 @@ class Undecodable(ValueError):
     """A record cannot be decoded. The text never quotes it."""
 
 
-class _Registered(NamedTuple):
-    format: str
-    text: str
-    references: list[tuple[str, str]]
+@contextmanager
+def _unless_invalid() -> Iterator[None]:
+    """Skips a schema that its library refuses. `load` then reports each of its records."""
+    try:
+        yield
+    except ClientFailed as failure:
+        if not isinstance(failure, WrongArgument):
+            raise
+    except Exception:  # noqa: BLE001, S110 - the libraries have no common class
+        pass
 
 
 class TopicSchemas:
@@ -43,11 +50,13 @@ class TopicSchemas:
 
     def __init__(self, connection: Connection, subject: str) -> None:
         self._connection, self._subject = connection, subject
-        self._schemas: dict[SchemaId, _Registered | str] = {}
+        self._schemas: dict[SchemaId, RegisteredSchema | str] = {}
         """The fetched schemas by id, or for each one that could not be fetched, the reason."""
-        self._writers: dict[_Writer, _Registered] = {}
+        self._writers: dict[_Writer, RegisteredSchema] = {}
         self._loaders: dict[_Writer, Callable[[bytes], Any]] = {}
         self._latest: SchemaId | None = None
+        self.used: dict[SchemaId, RegisteredSchema] = {}
+        """The schemas with which records have been decoded."""
         self.type: Type = UNKNOWN
 
     @cached_property
@@ -91,41 +100,55 @@ class TopicSchemas:
         try:
             self._latest = latest = self._registry.version(self._subject)["id"]
         except ClientFailed as failure:
-            if failure.kind not in (*_LASTING, FailureKind.SETTINGS):
+            if failure.kind not in (*LASTING, FailureKind.SETTINGS):
                 raise
             return
         if all(indexes in ((), (0,)) for _, indexes in self._writers):
             self.collect_schemas([(latest, b"\0")])  # In Protobuf this is the first message.
+        else:  # It adds no columns of other message types, but reads those that the records have.
+            with suppress(Undecodable):
+                self._schema(latest)
 
     def build_decoders(self) -> None:
         if not self._writers:
             return
         avro = import_optional("rivven_client.tables.avro", "query").AvroVersions()
         protobuf = import_optional("rivven_client.tables.protobuf", "query").ProtobufVersions()
-        by_age = sorted(self._writers, key=lambda w: (w[0] == self._latest, isinstance(w[0], int) and w[0]))
+        latest = self._schemas.get(self._latest or 0)
+        if isinstance(latest, RegisteredSchema) and latest.format == "PROTOBUF":
+            with _unless_invalid():
+                protobuf.note(latest)
+        by_age = sorted(self._writers, key=self._age)
         for writer in reversed(by_age):
-            format_, text, references = self._writers[writer]
-            kind, load = UNKNOWN, decoded_json
-            try:
-                if format_ == "AVRO":
-                    kind, load = avro.add(text, references)
-                elif format_ == "PROTOBUF":
-                    kind, load = protobuf.add(text, references, writer[1])
-            except ClientFailed:
-                raise
-            except Exception:  # noqa: BLE001, S112 - the libraries have no common class; `load` reports it
-                continue
-            self.type, self._loaders[writer] = merge_types(self.type, kind), load
+            schema, kind, load = self._writers[writer], UNKNOWN, decoded_json
+            with _unless_invalid():
+                if schema.format == "AVRO":
+                    kind, load = avro.add(schema)
+                elif schema.format == "PROTOBUF":
+                    kind, load = protobuf.add(schema, writer[1])
+                self.type, self._loaders[writer] = merge_types(self.type, kind), load
+
+    def _age(self, writer: _Writer) -> tuple[bool, int]:
+        """Sorts schemas from oldest to newest. GUIDs have no order, and stay in that of their records."""
+        schema_id = writer[0]
+        return schema_id == self._latest, schema_id if isinstance(schema_id, int) else 0
 
     def load(self, schema_id: SchemaId, content: bytes) -> Any:
         """Decodes a key or value with the schema of this id. Raises Undecodable."""
-        _, writer, payload = self._split(schema_id, content)
+        self.used[schema_id], writer, payload = self._split(schema_id, content)
         try:
             return self._loaders[writer](payload)
         except Exception:  # noqa: BLE001 - the libraries raise many kinds, whose texts may quote the record
             raise Undecodable(f"the record cannot be read with schema {schema_id}") from None
 
-    def _split(self, schema_id: SchemaId, content: bytes) -> tuple[_Registered, _Writer, bytes]:
+    def _split(self, schema_id: SchemaId, content: bytes) -> tuple[RegisteredSchema, _Writer, bytes]:
+        schema = self._schema(schema_id)
+        found = split_indexes(content) if schema.format == "PROTOBUF" else ((), content)
+        if found is None:
+            raise Undecodable("the record names no message of its Protobuf schema")
+        return schema, (schema_id, found[0]), found[1]
+
+    def _schema(self, schema_id: SchemaId) -> RegisteredSchema:
         if schema_id not in self._schemas:
             if len(self._schemas) >= SCHEMAS_MAX:
                 raise Undecodable(f"the topic's records use more than {SCHEMAS_MAX} schemas")
@@ -133,18 +156,13 @@ class TopicSchemas:
         schema = self._schemas[schema_id]
         if isinstance(schema, str):
             raise Undecodable(schema)
-        found = split_indexes(content) if schema.format == "PROTOBUF" else ((), content)
-        if found is None:
-            raise Undecodable("the record names no message of its Protobuf schema")
-        return schema, (schema_id, found[0]), found[1]
+        return schema
 
-    def _fetch(self, schema_id: SchemaId) -> _Registered | str:
+    def _fetch(self, schema_id: SchemaId) -> RegisteredSchema | str:
         try:
-            found = self._registry.by_id(schema_id, self._subject, "serialized")
-            references = self._registry.referenced(found, context_of(self._subject), "serialized")
+            return RegisteredSchema(self._registry, schema_id, self._subject)
         except ClientFailed as failure:
             reason = f"schema {schema_id} of {self._subject}: {failure.reason}"
-            if failure.kind not in _LASTING:
+            if failure.kind not in LASTING:
                 raise ClientFailed(reason, failure.kind) from None
             return reason
-        return _Registered(found["schemaType"], found["schema"], references)

@@ -8,14 +8,13 @@ from __future__ import annotations
 
 import math
 import secrets
-from collections.abc import Generator, Iterable, Mapping
+from collections.abc import Generator, Mapping
 from contextlib import closing, suppress
 from itertools import chain
 from types import NoneType
 from typing import Any, NamedTuple
 from uuid import UUID
 
-import msgspec
 import pyarrow as pa
 from confluent_kafka import Message
 
@@ -23,15 +22,30 @@ from rivven_client.admin.groups import target_offsets
 from rivven_client.consumer.record_reader import readable_ends
 from rivven_client.failures import ClientFailed
 from rivven_client.formats.registry import in_context
-from rivven_client.formats.schema_ids import SchemaId, id_header, split_id
-from rivven_client.payloads.format import HEADER as SEALED_HEADER
+from rivven_client.formats.schema_ids import SchemaId
 from rivven_client.records import UNREADABLE, raw_headers
 from rivven_client.tables import columns
 from rivven_client.tables.column_uses import How, Uses
-from rivven_client.tables.columns import MISFITS, TEXT, UNKNOWN, Path, Type, column, decoded_json
+from rivven_client.tables.columns import TEXT, UNKNOWN, Path, Type
 from rivven_client.tables.field_statistics import Census
 from rivven_client.tables.range_reader import UNMASKED_READER, MaskedTopic, RangeReader, Ranges
-from rivven_client.tables.schemas import TopicSchemas, Undecodable
+from rivven_client.tables.record_decoding import (
+    NOT_JSON,
+    bytes_to_text,
+    decode_batch,
+    decode_object,
+    decode_objects,
+    is_sealed,
+    is_text,
+    keys_values_headers,
+    schema_ids,
+    split_schema_id,
+    to_arrow_column,
+    visible_headers,
+)
+from rivven_client.tables.record_signs import RecordSigns
+from rivven_client.tables.registered_schema import RegisteredSchema
+from rivven_client.tables.schemas import TopicSchemas
 from rivven_client.tables.skipped_records import LeftOut
 from rivven_client.tables.statement import Peek
 
@@ -47,11 +61,9 @@ SAMPLE = 1000
 _OWN = ("_key", "_partition", "_offset", "_time", "_headers", "_rivven_gone")
 _ID_COLUMNS = {"_schema_id": "value", "_key_schema_id": "key"}
 """The columns of schema ids. They exist only if a statement names them, so `*` leaves them out."""
-_ID_HEADERS = {id_header("key"), id_header("value")}
+_EVENT_FIELDS = {"op", "source"}
+"""The fields by which the values of a topic are known as a database's change events."""
 _TIME_MAX_MS = 253_402_300_800_000  # Python's dates end at the year 10000.
-_NOT_JSON = (*MISFITS, msgspec.DecodeError)
-"""The exceptions that mean that a key or value could not be decoded as a JSON object."""
-_strict_object = msgspec.json.Decoder(dict).decode
 
 
 class TableOptions(NamedTuple):
@@ -71,7 +83,7 @@ class TopicTable:
     """
 
     def __init__(self, reader: RangeReader, topic: str, options: TableOptions, uses: Uses) -> None:
-        self._reader, self.topic, self._options, self._uses = reader, topic, options, uses
+        self._reader, self.topic, self.options, self._uses = reader, topic, options, uses
         self._starred = topic.lower() in uses.starred
         self.census = Census(uses.names)
         self.masked = False
@@ -79,11 +91,19 @@ class TopicTable:
         self.roots: dict[Path, tuple[str, Type]] = {}
         """The name and the type of each column that comes from a key, a value or headers."""
         self._has_guids = False
-        self._keys, self._values = (
-            TopicSchemas(reader.connection, in_context(options.context, f"{topic}-{part}"))
-            for part in ("key", "value")
-        )
+        # To name the default context ends a doubt about ids, as it does for any other.
+        subject = f":.:{topic}" if options.context == "." else in_context(options.context, topic)
+        self._keys = TopicSchemas(reader.connection, f"{subject}-key")
+        self._values = TopicSchemas(reader.connection, f"{subject}-value")
+        # In this order, a record that arrives between the two questions does not seem to be held back.
+        written = readable_ends(reader.connection, [topic], uncommitted=True)
         self._ends = readable_ends(reader.connection, [topic])
+        tails = {part[1]: range(end, written.get(part, end)) for part, end in self._ends.items()}
+        self.held_back: Ranges = {number: tail for number, tail in tails.items() if len(tail) > 1}
+        """The offsets from each partition's first open transaction on, if any record follows its first."""
+        self.signs = RecordSigns()
+        self.earliest_ms = math.inf
+        """The earliest timestamp among the first records of each partition."""
         self._ranges: Ranges = {}
         self.count = 0
         self._json = UNKNOWN
@@ -105,12 +125,17 @@ class TopicTable:
         """
         return path[0] == "value" and self._values.all_json
 
+    @property
+    def schemas_used(self) -> dict[str, dict[SchemaId, RegisteredSchema]]:
+        """The schemas with which scans have decoded the keys and the values."""
+        return {"key": self._keys.used, "value": self._values.used}
+
     def infer_columns(self, peek: Peek | None) -> None:
         """Reads the topic a first time, to find its columns and the offsets to scan.
 
         It also counts the records that a mask withholds.
         """
-        mark, ranges = secrets.token_hex(8), self._ranges_since(self._options.since_ms)
+        mark, ranges = secrets.token_hex(8), self._ranges_since(self.options.since_ms)
         placeholder, doing = [(WITHHELD_HEADER, mark.encode())], f"{self.topic} (columns)"
         with closing(self._read(ranges, doing, mark)) as batches:
             for chosen in map(self._filter_by_time, batches):
@@ -119,17 +144,29 @@ class TopicTable:
                 self.count += len(messages)
                 self._inspect_records(messages)
                 lasts: dict[Any, Any] = dict(zip(map(Message.partition, messages), messages, strict=True))
+                if lasts.keys() - self._ranges.keys():
+                    self.earliest_ms = min(self.earliest_ms, *(each.timestamp()[1] for each in messages))
                 for number, last in lasts.items():
                     self._ranges[number] = range(ranges[number].start, last.offset() + 1)
                 if peek is not None and self.count >= peek.rows + SAMPLE:
                     if self._satisfies_limit(peek):
+                        self.held_back = {}  # The answer needs no further record.
                         return
                     peek = None
         if not self.count:  # A query of a quiet hour has no rows, but it needs its columns.
             newest = {number: offsets[-SAMPLE:] for number, offsets in self._ranges_since(None).items()}
             for messages in self._read(newest, doing, mark):
                 self._inspect_records(self._drop_placeholders(placeholder, messages))
+            self.signs = RecordSigns()  # Those records are no rows.
+        if self.options.since_ms is not None or self.options.until_ms is not None:
+            tails = self.held_back.items()
+            self.held_back = {number: tail for number, tail in tails if self._is_in_time(number, tail)}
         self._finalize_columns()
+
+    def _is_in_time(self, partition: int, offsets: range) -> bool:
+        """Whether any record at these offsets, committed or not, is within the query's time range."""
+        with closing(self._reader.with_aborted().read(self.topic, {partition: offsets}, "")) as batches:
+            return any(map(self._filter_by_time, batches))
 
     def _drop_placeholders(self, placeholder: list[tuple[str, bytes]], messages: list[Any]) -> list[Any]:
         if not self.masked:  # Only a masked read has placeholders.
@@ -178,21 +215,22 @@ class TopicTable:
 
         Each is tested, because producers choose timestamps, in any order.
         """
-        since, until = self._options.since_ms, self._options.until_ms
+        since, until = self.options.since_ms, self.options.until_ms
         if since is None and until is None:
             return messages
         first, end = -math.inf if since is None else since, math.inf if until is None else until
         return [each for each in messages if first <= each.timestamp()[1] < end]
 
     def _inspect_records(self, messages: list[Any]) -> None:
-        keys, values, headers = _keys_values_headers(messages)
-        shown = chain.from_iterable(_visible_headers(each).values() for each in headers if each)
+        keys, values, headers = keys_values_headers(messages)
+        self.signs.note_seals(messages, headers)
+        shown = chain.from_iterable(visible_headers(each).values() for each in headers if each)
         for part, contents in (("key", keys), ("value", values), ("headers", shown)):
-            if not _is_text(contents):
+            if not is_text(contents):
                 self._binary.add(part)
         if not self._plain_keys:
             found = [
-                _split_schema_id(k, h, "key") for k, h in zip(keys, headers, strict=True) if k is not None
+                split_schema_id(k, h, "key") for k, h in zip(keys, headers, strict=True) if k is not None
             ]
             # A binary key may look as if it named a schema, so one key is tried before all are looked up.
             marked = list(filter(None, found))
@@ -201,25 +239,25 @@ class TopicTable:
             )
         for name, part in _ID_COLUMNS.items():
             if name in self._uses.names:
-                ids = _schema_ids(keys if part == "key" else values, headers, part)
+                ids = schema_ids(keys if part == "key" else values, headers, part)
                 self._has_guids |= any(isinstance(each, UUID) for each in ids)
-        if not self._options.raw:
+        if not self.options.raw:
             self._note_values(messages, values, headers)
 
     def _note_values(self, messages: list[Any], values: list[Any], headers: list[Any]) -> None:
         self._has_values |= any(values)
-        objects, plain, marked, with_ids = _decode_objects(values, headers), messages, [], []
+        objects, plain, marked, with_ids = decode_objects(values, headers), messages, [], []
         if objects is None:
             objects, plain = [], []
             for message, value, pairs in zip(messages, values, headers, strict=True):
-                sealed = _is_sealed(pairs)
+                sealed = is_sealed(pairs)
                 self._has_sealed |= sealed
-                if value is not None and not sealed and (payload := _split_schema_id(value, pairs, "value")):
+                if value is not None and not sealed and (payload := split_schema_id(value, pairs, "value")):
                     marked.append(payload)
                     with_ids.append(message)
                 else:
-                    with suppress(*_NOT_JSON):
-                        objects.append(_decode_object(value))
+                    with suppress(*NOT_JSON):
+                        objects.append(decode_object(value))
                         plain.append(message)
         self._has_ids |= bool(marked)
         self._has_guids |= any(isinstance(each, UUID) for each, _ in marked)
@@ -244,14 +282,14 @@ class TopicTable:
         if not self._values.all_json:
             self._count_values(values, messages, self._starred and self._uses.stars != {How.SHOWN})
         if "_key" in self._uses.names:
-            self.census.count_values(("key",), list(map(_bytes_to_text, keys)), messages)
+            self.census.count_values(("key",), list(map(bytes_to_text, keys)), messages)
         if "_headers" in self._uses.names:
-            texts = [{name: _bytes_to_text(text) for name, text in (each or {}).items()} for each in shown]
+            texts = [{name: bytes_to_text(text) for name, text in (each or {}).items()} for each in shown]
             self.census.count_fields(("headers",), texts, messages, every=False)
 
     def _finalize_columns(self) -> None:
         """Fixes the names and types of the table's columns, from the keys and values that were seen."""
-        asks = self._reader.connection.profile.admin_url and not self._options.raw
+        asks = self._reader.connection.profile.admin_url and not self.options.raw
         # The registry's latest schema may have fields that no record has yet, and an empty topic has no
         # other source of columns. Values without schema ids do not follow it.
         if asks and (self._has_ids or not self._has_values):
@@ -315,20 +353,22 @@ class TopicTable:
             self._probe()
 
     def _batch(self, messages: list[Any], left_out: LeftOut) -> pa.RecordBatch:
-        keys, contents, headers = _keys_values_headers(messages)
-        values = contents if self._raw else _decode_objects(contents, headers)
+        keys, contents, headers = keys_values_headers(messages)
+        values = contents if self._raw else decode_objects(contents, headers)
         bad = {at: "a header's name is not UTF-8" for at, each in enumerate(headers) if each is UNREADABLE}
         ids = [
-            _schema_ids(keys if n == "_key_schema_id" else contents, headers, _ID_COLUMNS[n])
+            schema_ids(keys if n == "_key_schema_id" else contents, headers, _ID_COLUMNS[n])
             for n in self._id_columns
         ]
         if not self._plain_keys:
-            keys = _decode_batch(self._keys, keys, headers, "key", bad)
+            keys = decode_batch(self._keys, keys, headers, "key", bad)
         if values is None:
-            values = _decode_batch(self._values, contents, headers, "value", bad)
-        shown = [each and _visible_headers(each) for each in headers]
+            values = decode_batch(self._values, contents, headers, "value", bad)
+        shown = [each and visible_headers(each) for each in headers]
         self._count_scanned(messages, keys, values, shown)
         rows = [each or {} for each in values] if self._fields else []
+        if self._fields.keys() >= _EVENT_FIELDS:
+            self.signs.note_change_events(messages, rows)
         cells = [columns.values_at(rows, name) for name in self._fields] or [values]
         cells += [
             keys,
@@ -339,109 +379,13 @@ class TopicTable:
             *ids,
         ]
         arrays = [
-            _to_arrow_column(each, kind, bad) for each, kind in zip(cells, self.schema.types, strict=False)
+            to_arrow_column(each, kind, bad) for each, kind in zip(cells, self.schema.types, strict=False)
         ]
         # The latest record of a key hides the earlier ones even if it is a tombstone or undecodable.
-        latest = self._options.latest_per_key
+        latest = self.options.latest_per_key
         gone = [latest and each is None for each in contents]
         for index in sorted(bad):
             gone[index] = True
             left_out.add_undecodable(messages[index].partition(), messages[index].offset(), bad[index])
         batch = pa.record_batch([*arrays, pa.array(gone, pa.bool_())], schema=self.schema)
         return batch.filter([not each for each in gone]) if bad and not latest else batch
-
-
-def _keys_values_headers(messages: list[Any]) -> tuple[list[Any], list[Any], list[Any]]:
-    return (
-        list(map(Message.key, messages)),
-        list(map(Message.value, messages)),
-        list(map(raw_headers, messages)),
-    )
-
-
-def _visible_headers(headers: list[tuple[str, bytes | None]]) -> dict[str, bytes | None]:
-    return {name: value for name, value in headers if name not in _ID_HEADERS}
-
-
-def _is_sealed(headers: Any) -> bool:
-    return bool(headers) and SEALED_HEADER in dict(headers)
-
-
-def _is_text(contents: Iterable[bytes | None]) -> bool:
-    try:
-        b"\n".join(filter(None, contents)).decode()
-    except UnicodeDecodeError:
-        return False
-    return True
-
-
-def _split_schema_id(content: bytes, headers: Any, part: str) -> tuple[SchemaId, bytes] | None:
-    found = split_id(content, headers or (), part)
-    return found if found and found[0] else None  # Small 8-byte integers look like schema id 0.
-
-
-def _schema_ids(contents: list[Any], headers: list[Any], part: str) -> list[SchemaId | None]:
-    pairs = zip(contents, headers, strict=True)
-    found = (None if content is None else _split_schema_id(content, own, part) for content, own in pairs)
-    return [each[0] if each else None for each in found]
-
-
-def _bytes_to_text(value: Any) -> Any:
-    return value.decode(errors="replace") if isinstance(value, bytes) else value
-
-
-def _decode_object(content: bytes) -> dict[str, Any]:
-    if isinstance(value := decoded_json(content), dict):
-        return value
-    raise ValueError("the value is not a JSON object")
-
-
-def _decode_objects(contents: list[Any], headers: list[Any]) -> list[Any] | None:
-    """Decodes a batch of record values at once, if each is a JSON object without a schema id.
-
-    Otherwise returns None.
-    """
-    if _ID_HEADERS.isdisjoint(name for pairs in filter(None, headers) for name, _ in pairs):
-        with suppress(*_NOT_JSON):
-            return list(map(_strict_object, contents))
-    return None
-
-
-def _decode_batch(
-    schemas: TopicSchemas, contents: list[Any], headers: list[Any], part: str, bad: dict[int, str]
-) -> list[Any]:
-    """Decodes a batch of keys or values.
-
-    One that cannot be decoded becomes None, with its reason in `bad`.
-    """
-    found: list[Any] = [None] * len(contents)
-    for index, (content, pairs) in enumerate(zip(contents, headers, strict=True)):
-        if content is None:
-            continue
-        sealed = part == "value" and _is_sealed(pairs)
-        marked = None if sealed else _split_schema_id(content, pairs, part)
-        try:
-            found[index] = schemas.load(*marked) if marked else _decode_object(content)
-        except Undecodable as error:
-            bad[index] = f"the {part}: {error}"
-        except _NOT_JSON:
-            bad[index] = "its producer has encrypted it" if sealed else f"the {part} is no JSON object"
-    return found
-
-
-def _to_arrow_column(values: list[Any], kind: columns.Type, bad: dict[int, str], start: int = 0) -> pa.Array:
-    """Makes an Arrow column of the values.
-
-    A value that its type cannot hold is found by halving, becomes null, and is noted in `bad`.
-    """
-    try:
-        return column(values, kind)
-    except MISFITS:
-        if half := len(values) // 2:
-            halves = (
-                _to_arrow_column(values[:half], kind, bad, start),
-                _to_arrow_column(values[half:], kind, bad, start + half),
-            )
-            return pa.concat_arrays(halves)
-        bad[start] = "a field is beyond the range of its column"
-        return column([None], kind)

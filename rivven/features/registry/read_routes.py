@@ -324,7 +324,18 @@ async def _find_by_guid(request: RegistryRequest) -> tuple[SubjectIndex, StoredS
 async def get_by_id(request: RegistryRequest) -> Any:
     index, schema = await _find_by_id(request)
     highest = {"maxId": index.last_ids[schema.context]} if request.flag("fetchMaxId") else {}
-    return await describe_schema(request, index, schema, _asked_subject(request)) | highest
+    doubt = {"inDoubt": True} if index is request.own and _is_in_doubt(request, schema) else {}
+    return await describe_schema(request, index, schema, _asked_subject(request)) | highest | doubt
+
+
+def _is_in_doubt(request: RegistryRequest, schema: StoredSchema) -> bool:
+    """Whether the id may mean another schema in the records of the asked subject's topic."""
+    subject = request.resolve_alias(_asked_subject(request))
+    if not subject or split_subject(subject)[0] or request.context is not None:
+        return False
+    if request.text("subject").startswith(":.:") and not schema.context:  # It names the default context.
+        return False
+    return IdResolver(request.own, topic_of_subject(subject)).resolve(schema.id, subject).in_doubt
 
 
 async def get_text_by_id(request: RegistryRequest) -> Any:

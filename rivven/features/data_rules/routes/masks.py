@@ -8,11 +8,14 @@ from pydantic import BaseModel, Field
 
 from rivven.api.feature_hooks import TopicDataRules
 from rivven.api.permissions import Permission, Reach
+from rivven.cluster.metadata.data_rules import DataRules, TopicCover
 from rivven.cluster.metadata.erasure_lookup import may_be_listed
+from rivven.cluster.metadata.image import MetadataImage
 from rivven.cluster.metadata.topic_settings import running_config
 from rivven.errors import RivvenError
 from rivven.http.admin.routes import AdminRequest, AnyRoute, Input, Route
 from rivven.http.admin.services import AdminServices
+from rivven.protocol.namespaces import realm_of, strip_namespace_prefix
 from rivven.rules.rule import DataRule, DetectPii, MaskField
 from rivven.types import Operation, ResourceType
 
@@ -34,6 +37,9 @@ class TopicMasks(BaseModel):
     on_read: bool = Field(description="The caller reads it masked. For an import: it has a mask.")
     on_write: bool = Field(description="A mask changes records before they are stored.")
     on_detection: bool = Field(description="Personal data that is detected is stored masked.")
+    write_mask_removed_ms: int | None = Field(
+        description="When it last lost a rule that masks on write, as far as the kept revisions tell."
+    )
     compacted: bool = Field(description="A tombstone erases its key's earlier records.")
     erased: bool = Field(description="An erasure order has started on it, so single records may be gone.")
     erasable: bool = Field(description="It allows erasure, or an erasure order lists some of its records.")
@@ -79,6 +85,23 @@ async def _masked_columns(
     )
 
 
+def _find_write_mask_removal(image: MetadataImage, topic: str) -> int | None:
+    """Return the time of the last revision that took a mask on write from a topic, by its stored name."""
+    from rivven.features.data_rules.topic_rules import masks_on_write
+
+    realm = realm_of(topic) if image.realms.last_number else ""
+    owner = image.realms.images.get(realm) if realm else image
+    name = strip_namespace_prefix(topic) if realm else topic
+    revisions = () if owner is None else owner.of(DataRules).revisions
+    removed_ms, was_masked = None, False
+    for revision in revisions:
+        is_masked = bool(TopicCover(list(filter(masks_on_write, revision.rules))).of(name))
+        if was_masked and not is_masked:
+            removed_ms = revision.at_ms
+        was_masked = is_masked
+    return removed_ms
+
+
 async def topic_masks(
     services: AdminServices,
     rules_of: Callable[[str], TopicDataRules | None],
@@ -103,6 +126,7 @@ async def topic_masks(
         on_read=bool(on_read),
         on_write=any(isinstance(config, MaskField) for config in configs),
         on_detection="mask" in actions,
+        write_mask_removed_ms=_find_write_mask_removal(metadata.image, topic),
         compacted=found is not None and running_config(found.configs, metadata.topic_defaults).compacted,
         erased=found is not None and metadata.image.erasures.has_erased(found.topic_id),
         erasable=found is not None and may_be_listed(metadata.image, found),
