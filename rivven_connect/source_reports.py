@@ -28,6 +28,8 @@ _REFUSED_S, _NOT_ALLOWED_S = 10.0, 120.0
 """The pauses after a refused report, and after a denial or failed login, which each cause an audit event."""
 _REREAD_S, _OLDER_BROKER_S = 10.0, 600.0
 """The interval for reading a source's certificates, and the pause after a broker has refused a field."""
+_NEWER_FIELDS: Final = ("tls_ends_at_ms", "tls_lifetimes_ms", "stopped_tables")
+"""The fields of a report that some released broker refuses."""
 _ENDS_MAX: Final = 1_000
 _PEM_CHARACTERS: Final = 1 << 20
 
@@ -101,7 +103,7 @@ class SourceReporter(threading.Thread):
         self._tls_ends: tuple[float, Message] = (float("-inf"), {})
         """When the source's certificates are next read, and what the reports say of them until then."""
         self._left_out_until: dict[str, float] = {}
-        """The fields about certificates that an older broker has refused, and when they are tried again."""
+        """The fields that an older broker has refused, and when they are tried again."""
 
     def run(self) -> None:
         pause_s = REPORT_S / 2
@@ -113,15 +115,16 @@ class SourceReporter(threading.Thread):
     def _certificates(self) -> Message:
         if monotonic() >= self._tls_ends[0]:
             self._tls_ends = monotonic() + _REREAD_S, certificate_expiries(self._tls)
-        fields, now = self._tls_ends[1], monotonic()
-        return {name: value for name, value in fields.items() if now >= self._left_out_until.get(name, now)}
+        return self._tls_ends[1]
 
     def _send(self, report: Message) -> float:
         """Sends one report to the broker. Returns the pause before the next report, in seconds."""
+        now = monotonic()
+        report = {name: value for name, value in report.items() if now >= self._left_out_until.get(name, now)}
         try:
             self._admin.report_source(self.name, report | {"runner": self._runner})
         except ClientFailed as failure:
-            if refused := [name for name in self._tls_ends[1] if name in report and name in failure.reason]:
+            if refused := [name for name in _NEWER_FIELDS if name in report and name in failure.reason]:
                 self._left_out_until |= dict.fromkeys(refused, monotonic() + _OLDER_BROKER_S)
                 return 0
             if failure.kind is not self._failure:

@@ -1489,6 +1489,7 @@ class SourceInfo(TypedDict):
     snapshot_rows: int | None
     snapshot_estimated_rows: int | None
     snapshot_tables_left: int | None
+    stopped_tables: NotRequired[int | None]
     runner: str
     reported_at_ms: int
 

@@ -27,6 +27,7 @@ class SourceMetrics(Registry):
                     "Rows of the snapshot's current table, according to the database's statistics.",
                 ),
                 ("snapshot_tables_left", "Tables that the running snapshot has not started yet."),
+                ("stopped_tables", "Tables that the source leaves out while its other tables go on."),
             )
         ]
 

@@ -61,6 +61,7 @@ class SourceFacts(Struct, frozen=True):
     principal: str = ""
     """The principal that sent the report. It is used only to choose a report to evict."""
     tls_lifetimes_ms: dict[str, int] | None = None
+    stopped_tables: int | None = None
 
 
 class SourceBoard:
@@ -118,6 +119,7 @@ class SourceBoard:
                 facts.snapshot_rows,
                 facts.snapshot_estimated_rows,
                 facts.snapshot_tables_left,
+                facts.stopped_tables,
             )
 
     def _report_with_age(self, key: SourceKey) -> tuple[SourceFacts, float]:

@@ -42,7 +42,9 @@ def _send_status(status: SourceStatus, ended: Event, say: Say) -> None:
         state, waits_for = status.state, status.waits_for
         told: dict[str, Any] = {"reason": status.reason, "waits_for": waits_for}
         told["state"] = "waiting" if waits_for and state != "standby" else state
-        if stopped := status.stopped_tables:
+        stopped = status.stopped_tables
+        told["stopped_tables"] = len(stopped)
+        if stopped:
             lines = [status.reason, *(f"{name} is stopped: {reason}" for name, reason in stopped.items())]
             told["reason"] = "; ".join(filter(None, lines))
         if (snapshot := status.snapshot) is not None:

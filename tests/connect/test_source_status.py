@@ -96,6 +96,21 @@ def test_source_connector_status_shows_its_wait_reason_lag_and_stop_reason(shop,
         assert shop.name not in [row["name"] for row in admin.sources()]
 
 
+@pytest.mark.nightly
+def test_stopped_table_shows_in_the_check_the_list_the_metrics_and_the_findings(shop, broker, tmp_path):
+    shop.sql("create table scratch (id int)")
+    runner = runner_of(shop, tmp_path, "*")
+    assert "leaves out public.scratch" in check(runner, 0)
+    with admin_of(broker) as admin, runner:
+        runner.says("the source stops the table public.scratch")
+        runner.until(lambda: any(row["stopped_tables"] for row in admin.sources()))
+        assert "public.scratch is stopped" in rivven(runner, "source", "list").stdout
+        assert broker.metric(f'rivven_source_stopped_tables{{source="{shop.name}"') == 1
+        assert "SOURCE_TABLES_STOPPED" in str(admin.api.get("/v1/findings"))
+        assert runner.stop() == 0
+        admin.forget_source(shop.name)
+
+
 def test_connect_check_reports_problems_and_changes_nothing(shop, broker, tmp_path):
     shop.sql("create table keyless (id int)")
     with admin_of(broker) as admin:

@@ -10,10 +10,12 @@ from rivven_connect import source_reports
 from rivven_connect.postgres.settings import PostgresTls
 from tests.shipped.authority import Authority
 
-FIELDS = {"tls_ends_at_ms", "tls_lifetimes_ms"}
+FIELDS = {"tls_ends_at_ms", "tls_lifetimes_ms", "stopped_tables"}
 
 
-@pytest.mark.parametrize("unknown", [set(), {"tls_lifetimes_ms"}, FIELDS], ids=["0.8.0", "0.7.0", "0.6.0"])
+@pytest.mark.parametrize(
+    "unknown", [set(), FIELDS - {"tls_ends_at_ms"}, FIELDS], ids=["0.8.0", "0.7.0", "0.6.0"]
+)
 def test_report_leaves_out_only_the_fields_that_the_broker_refuses(tmp_path, monkeypatch, unknown):
     accepted = []
 
@@ -27,5 +29,5 @@ def test_report_leaves_out_only_the_fields_that_the_broker_refuses(tmp_path, mon
     tls = PostgresTls(ca_path=str(tmp_path / "ca.crt"))
     reporter = source_reports.SourceReporter("shop", None, None, threading.Event(), tls)
     for _ in range(len(unknown) + 1):
-        reporter._send(reporter._certificates())
+        reporter._send(reporter._certificates() | {"stopped_tables": 0})
     assert [report.keys() & FIELDS for report in accepted] == [FIELDS - unknown]

@@ -294,8 +294,9 @@ def test_values_reported_by_components_appear_under_their_metric_names() -> None
         "snapshot_rows",
         "snapshot_estimated_rows",
         "snapshot_tables_left",
+        "stopped_tables",
     )
-    metrics.sources.show(("shop",), "snapshot", *range(1, 7))
+    metrics.sources.show(("shop",), "snapshot", *range(1, 8))
     expected |= {f"rivven_source_{name}": {("shop",): value} for value, name in enumerate(source, 1)}
     expected["rivven_source_state"] = {("shop", "snapshot"): 1}
     metrics.transforms.show({("deleted",): 1})

@@ -54,6 +54,7 @@ class SourceReport(Input):
     snapshot_rows: _Count | None = None
     snapshot_estimated_rows: _Count | None = None
     snapshot_tables_left: _Count | None = None
+    stopped_tables: _Count | None = None
     tls_ends_at_ms: dict[Literal["ca_path", "cert_path"], _Moment] | None = Field(
         default=None, description="When the first certificate in each of its files ends."
     )
@@ -67,7 +68,9 @@ class SourceInfo(BaseModel):
 
     name: str
     state: _State
-    reason: str | None = Field(description="Why it is retrying, stopped, ended or silent.")
+    reason: str | None = Field(
+        description="Why it is retrying, stopped, ended or silent, or leaves out tables."
+    )
     waits_for: str | None
     lag_bytes: int | None = Field(description="Of the database's log, behind what the source has confirmed.")
     lag_seconds: float | None
@@ -75,6 +78,7 @@ class SourceInfo(BaseModel):
     snapshot_rows: int | None
     snapshot_estimated_rows: int | None
     snapshot_tables_left: int | None
+    stopped_tables: int | None = Field(description="How many tables it leaves out while the others go on.")
     runner: str = Field(description="The runner's host and process id.")
     reported_at_ms: int
 
@@ -91,15 +95,12 @@ class SourceRoutes:
         )  # Audits the use of that right.
         found = self._reports(call)
 
-        def sees(name: str) -> bool:
-            return call.access.sees_with(cluster_right_shortcuts.LIST_SOURCES, _transactional_id(call, name))
-
         def shown(name: str) -> SourceInfo:
             facts, age_s = found[name]
             at_ms = call.now_ms - round(1000 * age_s)
             return SourceInfo(name=name, reported_at_ms=at_ms, **structs.asdict(facts))
 
-        return page(filter(sees, found), str, shown, call.query)
+        return page(filter(partial(may_see_source, call), found), str, shown, call.query)
 
     async def report(self, call: AdminRequest[SourceReport]) -> None:
         from rivven.telemetry.source_status import SourceFacts
@@ -124,7 +125,7 @@ class SourceRoutes:
 
     def _reports(self, call: AdminRequest) -> dict[str, tuple[SourceFacts, float]]:
         self._require_level()
-        return self._services.source_board().of(*_realm_name_and_number(call))
+        return self._services.source_board().of(*realm_name_and_number(call))
 
     def _require_level(self) -> None:
         self._services.metadata.image.nodes.require_level(SOURCES_LEVEL, "the states of sources")
@@ -134,12 +135,16 @@ class SourceRoutes:
         from rivven.telemetry.source_status import SourceKey
 
         self._require_level()
-        message = KeepSource(SourceKey(*_realm_name_and_number(call), call.path["name"]), facts)
+        message = KeepSource(SourceKey(*realm_name_and_number(call), call.path["name"]), facts)
         await self._services.questions.ask_all(message)
 
 
-def _realm_name_and_number(call: AdminRequest) -> tuple[str, int]:
+def realm_name_and_number(call: AdminRequest) -> tuple[str, int]:
     return (call.realm.name, call.realm.number) if call.realm else ("", 0)
+
+
+def may_see_source(call: AdminRequest, name: str) -> bool:
+    return call.access.sees_with(cluster_right_shortcuts.LIST_SOURCES, _transactional_id(call, name))
 
 
 def _transactional_id(call: AdminRequest, name: str) -> str:

@@ -1,0 +1,28 @@
+"""The health check for source connectors that run, but leave out some of their tables."""
+
+from __future__ import annotations
+
+from collections.abc import AsyncIterator
+from typing import Final
+
+from rivven.core.health_check import health_check
+from rivven.http.admin.cluster.findings import AdminCheckContext
+from rivven.http.admin.messaging.source_connectors import may_see_source, realm_name_and_number
+from rivven_shared.findings import Finding, FindingCode, Severity
+
+SOURCE_TABLES_STOPPED: Final = FindingCode(
+    "SOURCE_TABLES_STOPPED",
+    Severity.WARNING,
+    "source",
+    "A PostgreSQL source has stopped some of its tables, whose topics get no changes. The others go on.",
+    "`rivven source list` and the runner's log say what each table needs; or add it to `exclude_tables`",
+)
+
+
+@health_check(SOURCE_TABLES_STOPPED, tenants="namespace")
+async def stopped_tables(context: AdminCheckContext) -> AsyncIterator[Finding]:
+    reports = context.admin.source_board().of(*realm_name_and_number(context.call))
+    for name, (facts, _) in reports.items():
+        if facts.stopped_tables and may_see_source(context.call, name):
+            text = f"it has stopped {facts.stopped_tables} of its tables"
+            yield SOURCE_TABLES_STOPPED.finding(text, subject=name)
