@@ -49,7 +49,9 @@ WAYS = {
     "console produce": Way("rivven.http.console.records, POST /console/api/topics/{topic}/messages"),
     "cache put": Way("PUT /v1/caches/{cache}/{key}, DELETE /v1/caches/{cache}/{key}"),
     "transform output": Way("rivven_connect.transform_loop"),
-    "source": Way("rivven_connect.postgres.outbox, rivven_connect.postgres.source"),
+    "source": Way(
+        "rivven_connect.postgres.capture, rivven_connect.postgres.outbox, rivven_connect.postgres.source"
+    ),
     "bridge in": Way(
         "rivven.features.bridges.record_comparison, rivven.features.bridges.partition_mirror,"
         " rivven.features.bridges.fetcher"
