@@ -77,7 +77,7 @@ class CanaryHistory(Scenario):
         self._write_first_records()
 
     def _write_first_records(self):
-        """A mask on write is tried at once, because later so many ids are in doubt that it refuses most."""
+        """A mask on write is tried at once, because later imports may put the ids in doubt."""
         for topic in self.topics:
             [version] = topic.orders[0].versions
             topic.rules["write"] = Rule("write", (version.fields[-1].name,))
