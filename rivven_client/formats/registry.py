@@ -134,6 +134,17 @@ class RegistryApi(AdminApi):
         kind = "guids" if isinstance(schema_id, UUID) else "ids"
         return _with_schema_defaults(self.get(registry_path("schemas", kind, str(schema_id)), query))
 
+    def subjects_of(self, schema_id: int | UUID, subject: str) -> list[str]:
+        """Returns the subjects that have or had a schema. `subject` selects the context."""
+        if isinstance(schema_id, UUID):
+            copies = self.get(registry_path("schemas", "guids", str(schema_id), "ids"))
+            own = [each["id"] for each in copies if each["context"].removeprefix(".") == context_of(subject)]
+            if not own:
+                return []
+            schema_id = own[0]
+        route = registry_path("schemas", "ids", str(schema_id), "subjects")
+        return list(self.get(route, {"subject": subject} | _flags(deleted=True)))
+
     def referenced(self, schema: Item, context: str = "", format_: str = "") -> list[tuple[str, str]]:
         """The name and text of every schema that this one needs, also through others; dependencies first."""
         found: dict[str, str] = {}

@@ -32,6 +32,7 @@ class BlindSpots:
         reasons = (
             *self._open_transactions(),
             *self._sealed_fields(),
+            *self._unknown_schemas(),
             *self._doubtful_schemas(),
             *self._other_spellings(),
             *self._change_events(),
@@ -72,6 +73,12 @@ class BlindSpots:
                     f"{_shown(field)} is sealed by its producer, first at {_located(position)}; "
                     "the query sees only ciphertext there"
                 )
+
+    def _unknown_schemas(self) -> Iterator[str]:
+        """A scan counts such records as left out. But DESCRIBE has none, nor has a refused statement."""
+        table = self._table
+        if table.count and not table.left_out.undecodable:
+            yield from (f"its columns lack those of {reason}" for reason in table.unknown_schemas[:1])
 
     def _doubtful_schemas(self) -> Iterator[str]:
         table = self._table

@@ -155,7 +155,7 @@ class _Converters:
         reparse = _reparser(written, newest) if any(step.from_newest for step in steps) else None
 
         def convert(message: Any) -> dict[str, Any]:
-            reparsed = reparse and reparse(message)
+            reparsed = message if reparse is None else reparse(message)
             row = {}
             for column, from_newest, name, make, optional in steps:
                 parsed = reparsed if from_newest else message

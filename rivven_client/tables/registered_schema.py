@@ -5,7 +5,7 @@ from __future__ import annotations
 from functools import cached_property
 
 from rivven_client.failures import ClientFailed, FailureKind
-from rivven_client.formats.registry import RegistryApi, context_of, registry_path
+from rivven_client.formats.registry import RegistryApi, context_of
 from rivven_client.formats.schema_ids import SchemaId
 from rivven_shared.encryption_rules import find_refusal
 
@@ -48,16 +48,8 @@ class RegisteredSchema:
     @cached_property
     def _subjects(self) -> set[str]:
         try:
-            number = self._id if isinstance(self._id, int) else self._find_number()
-            route = registry_path("schemas", "ids", number, "subjects")
-            return set(self._registry.get(route, {"subject": self._subject, "deleted": "true"}))
+            return set(self._registry.subjects_of(self._id, self._subject))
         except ClientFailed as failure:
             if failure.kind not in LASTING:
                 raise
             return set()
-
-    def _find_number(self) -> int:
-        """Returns the id that the schema's GUID has in the subject's context, or 0, which no schema has."""
-        copies = self._registry.get(registry_path("schemas", "guids", str(self._id), "ids"))
-        context = context_of(self._subject)
-        return next((each["id"] for each in copies if each["context"].removeprefix(".") == context), 0)

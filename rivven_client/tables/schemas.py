@@ -70,6 +70,11 @@ class TopicSchemas:
         """
         return all(schema.format == "JSON" for schema in self._writers.values())
 
+    @property
+    def unknown(self) -> list[str]:
+        """For each schema that could not be fetched, its id and the reason."""
+        return [each for each in self._schemas.values() if isinstance(each, str)]
+
     def collect_schemas(
         self, payloads: list[tuple[SchemaId, bytes]], documents: dict[int, Any] | None = None
     ) -> bool:

@@ -130,6 +130,10 @@ class TopicTable:
         """The schemas with which scans have decoded the keys and the values."""
         return {"key": self._keys.used, "value": self._values.used}
 
+    @property
+    def unknown_schemas(self) -> list[str]:
+        return self._values.unknown
+
     def infer_columns(self, peek: Peek | None) -> None:
         """Reads the topic a first time, to find its columns and the offsets to scan.
 

@@ -30,62 +30,25 @@ from rivven_client.connection import Connection
 from rivven_client.consumer.record_reader import NO_GROUP
 from rivven_client.credentials import profile_for
 from tests.cli.messy_json import MessyJson, plain
+from tests.cli.query_site import FIELDS, answer, rows_of, running_site
 from tests.conformance.client import Client, fresh
 from tests.features.data_rules.canary import CANARY, CARDS, plant
 from tests.shipped import trail
 from tests.shipped.broker import RIVVEN
-from tests.shipped.plain_logins import PlainLoginBroker
 from tests.shipped.registry import confluent_client, record, user_with
-from tests.shipped.tenants import admin_of, make_tenant, rivven_as
+from tests.shipped.tenants import make_tenant, rivven_as
 from tests.shipped.waiting import until
 
 pytestmark = pytest.mark.slow
 
 NOON = datetime(2026, 1, 31, 12, tzinfo=UTC)
-FIELDS = "* EXCLUDE (_key, _partition, _offset, _time, _headers)"
-
-
-class Site:
-    def __init__(self, broker, admin):
-        self.broker, self.admin = broker, admin
-        self.producer = confluent_kafka.Producer(broker.connection().librdkafka())
-
-    def topic(self, name, *values, partitions=1):
-        with Client(self.broker.connection()) as client:
-            client.create_topic(name, partitions)
-        self.producer.list_topics(name, 60)
-        self.send(name, *values)
-
-    def send(self, topic, *values, **more):
-        for value in values:
-            self.producer.produce(topic, json.dumps(value) if isinstance(value, dict) else value, **more)
-        assert self.producer.flush(60) == 0
-
-    def login(self, account=None):
-        return self.broker.connection(account=account).sdk() | {"admin_url": self.broker.admin_url()}
-
-    def query(self, *arguments, account=None, **options):
-        return Query(*arguments, **self.login(account) | {"timeout_s": 60} | options)
-
-    def rows(self, *arguments, **options):
-        return rows_of(self.query(*arguments, **options))
-
-    def arguments(self, *words):
-        settings = self.broker.connection().librdkafka_file(self.broker.directory / "query.properties")
-        return ["--command-config", str(settings), "--timeout", "60", "query", *map(str, words)]
-
-
-def rows_of(query):
-    return [tuple(row.values()) for row in query.read_all().to_pylist()]
 
 
 @pytest.fixture(scope="module")
 def site(tmp_path_factory):
-    with PlainLoginBroker(tmp_path_factory.mktemp("query")).unharmed() as broker, admin_of(broker) as admin:
-        site = Site(broker, admin)
+    with running_site(tmp_path_factory.mktemp("query")) as site:
         site.topic("orders", *({"n": n, "item": ["tea", "jam"][n % 2]} for n in range(5)), partitions=3)
         yield site
-        del site.producer
 
 
 @pytest.fixture
@@ -377,11 +340,6 @@ def test_sql_query_on_an_imported_topic_reports_masks_but_not_their_fields(site)
         assert rest.topic_masks(importer.api(), "theirs", query={"columns": "true"})["columns"] is None
         own.export_topic("pay", to="importer/prod", unmask=["m"])
         assert answer(site, "SELECT salary FROM theirs", account=importer.account()) == ([(5,)], "")
-
-
-def answer(site, *arguments, **options):
-    query = site.query(*arguments, **options)
-    return rows_of(query), "\n".join(query.warnings)
 
 
 TIMES = ["2026-01-31T13:00:00+05:00", "2026-01-31T11:00:00Z", "2026-01-31T09:30:00.5-03:00"]

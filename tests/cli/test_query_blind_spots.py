@@ -6,22 +6,28 @@ from datetime import UTC, datetime, timedelta
 import confluent_kafka
 import pytest
 
+from rivven_cli.main import run
+from rivven_client import Refused
 from rivven_client.payloads import Payloads
 from rivven_keys.keyring_file import keyring_at
-from tests.cli.test_query import answer, command, site  # noqa: F401 - fixtures
+from tests.cli.query_site import answer, running_site
 from tests.shipped.registry import RegistryHttp, record
 from tests.shipped.waiting import until
 
-# ruff: noqa: F811 - the fixtures are imported
-
 pytestmark = pytest.mark.slow
+
+
+@pytest.fixture(scope="module")
+def site(tmp_path_factory):
+    with running_site(tmp_path_factory.mktemp("query")) as site:
+        yield site
 
 
 def warned(site, sql, **options):
     return answer(site, sql, **options)[1]
 
 
-def test_sealed_field_is_named_if_the_query_reads_it(site, command, tmp_path):
+def test_sealed_field_is_named_if_the_query_reads_it(site, capsys, tmp_path):
     (keyring := keyring_at(tmp_path / "keys/keyring")).create()
     payloads = Payloads(keyring, fields={"people": ["/who/name"]})
     person = {"n": 1, "who": {"name": "Ann", "city": "Ulm"}}
@@ -29,7 +35,8 @@ def test_sealed_field_is_named_if_the_query_reads_it(site, command, tmp_path):
     value, headers = payloads.seal("people", json.dumps(person).encode())
     site.send("people", value, headers=headers)
     said = "people: who.name is sealed by its producer, first at partition 0, offset 1"
-    assert said in command("SELECT count(*) FROM people WHERE who.name = 'Ann'")
+    assert run(site.arguments("SELECT count(*) FROM people WHERE who.name = 'Ann'")) == 0
+    assert said in capsys.readouterr().err
     assert said in warned(site, "SELECT who FROM people")
     assert said in warned(site, "FROM people")
     assert said in warned(site, "SELECT value FROM people", raw=True)
@@ -84,6 +91,13 @@ def test_schema_id_in_doubt_is_named_unless_the_context_is(site):
     assert answer(site, sql, context=".eu") == ([("a",)], "")
     assert answer(site, sql, context=".") == ([("i",)], "")
     assert warned(site, "SELECT amount FROM fees") == ""
+
+
+def test_unknown_schema_explains_why_its_columns_are_missing(site, caplog):
+    site.topic("copied", (901).to_bytes(5) + b"\2x")
+    with pytest.raises(Refused, match="amount"):
+        site.query("SELECT amount FROM copied")
+    assert "copied: its columns lack those of schema 901" in caplog.text
 
 
 def test_truncation_and_placeholders_in_change_events_are_named(site):

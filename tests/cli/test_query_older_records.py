@@ -8,12 +8,16 @@ from io import BytesIO
 import fastavro
 import pytest
 
-from tests.cli.test_query import FIELDS, site  # noqa: F401 - a fixture
+from tests.cli.query_site import FIELDS, running_site
 from tests.shipped.registry import RegistryHttp
 
-# ruff: noqa: F811 - the fixture is imported
-
 pytestmark = pytest.mark.slow
+
+
+@pytest.fixture(scope="module")
+def site(tmp_path_factory):
+    with running_site(tmp_path_factory.mktemp("query")) as site:
+        yield site
 
 
 def record(name, *fields, **more):
