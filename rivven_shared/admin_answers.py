@@ -1385,6 +1385,7 @@ class RulesChanged(TypedDict):
 class RulesInForce(TypedDict):
     revision: int
     rules: list[RuleDocument]
+    configured: NotRequired[list[str]]
 
 
 class RulesTried(TypedDict):

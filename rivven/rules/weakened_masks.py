@@ -21,6 +21,9 @@ from rivven_shared.listing import first_few
 NAMES_SHOWN_MAX: Final = 8
 """The most names that a message lists; further names are only counted."""
 
+WOULD_BE_REFUSED: Final = "this would be refused: "
+"""Begins the warning in which a dry run gives its refusal. `rivven apply` reads it, also from older nodes."""
+
 _LIFTINGS_EXPLAINED: Final = 5
 _STRENGTH: Final = {"warn": 0, "mask": 1, "reject": 2}
 _PLACEHOLDER: Final = re.compile(r"\{[^{}]*\}")

@@ -7,17 +7,16 @@ new one needs a decision here. A search that fails is reported too, because sile
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Iterator, Mapping
-from contextlib import suppress
 from typing import Literal, NamedTuple
 
-from rivven_cli.applying.resources import ApplySite, Members
+from rivven_cli.applying import mask_omissions
+from rivven_cli.applying.mask_omissions import Exported, where_there_is_a_registry
+from rivven_cli.applying.resources import ApplySite
 from rivven_cli.applying.stored_settings import GROUPS, SUBSCRIPTIONS, list_broker_settings, list_configured
 from rivven_cli.applying.subject_export import describe_registry_settings
 from rivven_client.admin import rest
 from rivven_client.failure_codes import FailureCode
-from rivven_client.failures import ClientFailed, FailureKind, WrongArgument
-
-Exported = Mapping[str, list[Members]]
+from rivven_client.failures import ClientFailed, FailureKind
 
 _NAMED = 20
 """How many omissions of one kind get a line each. One more line counts the others."""
@@ -143,12 +142,8 @@ def _find_bridge_states(site: ApplySite, _: Exported) -> Iterator[str]:
 
 
 def _find_registry_settings(site: ApplySite, _: Exported) -> Iterator[str]:
-    with suppress(WrongArgument):  # `exported_subjects` has said why there are no schemas.
-        try:
-            yield from describe_registry_settings(site.session.registry)
-        except ClientFailed as failure:
-            if failure.kind is not FailureKind.SETTINGS:  # The broker serves no registry.
-                raise
+    with where_there_is_a_registry():
+        yield from describe_registry_settings(site.session.registry)
 
 
 def _named(what: str, call: rest.GetAll[Mapping[str, object]], text: str) -> Omission:
@@ -173,7 +168,18 @@ STORED: Mapping[str, StoredKind] = {
         ("roles",), (Omission("rights in the whole tenant", _find_tenant_wide_rights, "tenant"),)
     ),
     "QuotaFamily": StoredKind(("quotas",)),
-    "DataRules": StoredKind(("rules",)),
+    "DataRules": StoredKind(
+        ("rules",),
+        (
+            Omission("deleted schemas that masks read", mask_omissions.find_deleted_versions),
+            Omission("schemas that masks need", mask_omissions.find_masks_without_schemas),
+            Omission("schemas that you may not read", mask_omissions.find_hidden_subjects),
+            Omission("settings of masked subjects", mask_omissions.find_settings_without_versions),
+            Omission("data_governance of the configuration file", mask_omissions.find_configured_rules),
+            Omission("secrets of tokens", mask_omissions.find_token_secret),
+            Omission("policies that forbid", mask_omissions.find_forbidding_policies, "root"),
+        ),
+    ),
     "Subjects": StoredKind(("schemas",), (Omission("settings of the registry", _find_registry_settings),)),
     "Tokens": StoredKind((), (Omission("API tokens", _find_tokens),)),
     "Revocations": StoredKind(

@@ -4,9 +4,10 @@ from __future__ import annotations
 
 from rivven_cli.applying.access import AclHandler, MemberHandler, RoleHandler, UserHandler
 from rivven_cli.applying.bridges import BridgeHandler
-from rivven_cli.applying.limits import QuotaHandler, RuleHandler
 from rivven_cli.applying.queues import QueueHandler
+from rivven_cli.applying.quotas import QuotaHandler
 from rivven_cli.applying.resources import Handler
+from rivven_cli.applying.rules import RuleHandler
 from rivven_cli.applying.subjects import SubjectHandler
 from rivven_cli.applying.tenants import NamespaceHandler, TenantHandler
 from rivven_cli.applying.topics import TopicHandler
@@ -27,8 +28,8 @@ HANDLERS: tuple[type[Handler], ...] = (
 )
 """The handlers of `rivven apply`, one for each kind of resource.
 
-Resources are created in this order and deleted in reverse. So a topic never exists without its masks and deny
-ACLs, nor a user without its quotas.
+Resources are created in this order and deleted in reverse. So a topic never exists without its deny ACLs,
+nor a user without its quotas. Data rules change in one step, which `rule_order` places.
 """
 
 SECTIONS = {handler.section: handler for handler in HANDLERS if handler.section}

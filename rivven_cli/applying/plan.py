@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Collection, Iterator, Sequence
 from contextlib import AbstractContextManager, contextmanager, suppress
+from typing import cast
 
 import click
 
@@ -15,6 +16,8 @@ from rivven_cli.applying.handlers import HANDLERS, SECTIONS
 from rivven_cli.applying.plan_checks import check_quotas, check_rights
 from rivven_cli.applying.queues import refuse_overlaps
 from rivven_cli.applying.resources import ApplySite, DeclaredResource, PlannedChange, ResourceKey
+from rivven_cli.applying.rule_order import RuleOrder, compacts_with_new_key_schema, list_uncompacted_topics
+from rivven_cli.applying.rules import RuleHandler
 from rivven_cli.applying.sets import (
     Digests,
     NamedSet,
@@ -33,11 +36,12 @@ from rivven_cli.applying.shared_resources import (
     find_conflicts,
     find_spared,
 )
+from rivven_cli.applying.subjects import SubjectHandler
 from rivven_cli.applying.unknown_names import warn_of_unknown_names
 from rivven_cli.exits import CommandFailed, Exit, from_client_failure
 from rivven_cli.output import did_you_mean, warn
 from rivven_client.failure_codes import FailureCode
-from rivven_client.failures import ClientFailed, FailureKind
+from rivven_client.failures import ClientFailed, FailureKind, NotAllowed
 from rivven_shared.listing import first_lines
 
 _RIGHTS = frozenset({"user", "role", "member", "acl"})
@@ -60,6 +64,7 @@ class ApplyPlan:
     ) -> None:
         self.site = site
         self.handlers = {handler.kind: handler(site) for handler in HANDLERS}
+        self.rules = cast(RuleHandler, self.handlers["rule"])
         self.wanted = self._declared_resources(entries)
         self.existing: set[ResourceKey] = set()
         self.set: NamedSet | None = None
@@ -100,7 +105,9 @@ class ApplyPlan:
         with _translating_errors(""):
             check_quotas(site, planned)
             check_rights(site, planned.values())
-            self.changes = self._sort_changes(planned)
+            changes, own = self._sort_changes(planned)
+        with _translating_errors("rules: "):
+            self.changes = self._place_rules(changes, own)
         warn_of_unknown_names(site, self.wanted)
 
     def shown(self, key: ResourceKey) -> str:
@@ -261,10 +268,12 @@ class ApplyPlan:
                         f"{self.shown(key)} in it"
                     )
 
-    def _sort_changes(self, planned: dict[ResourceKey, PlannedChange]) -> list[PlannedChange]:
-        """Sorts the planned changes into the order of execution.
+    def _sort_changes(
+        self, planned: dict[ResourceKey, PlannedChange]
+    ) -> tuple[list[PlannedChange], set[ResourceKey]]:
+        """Returns the planned changes in the order of execution, and the keys of the caller's own rights.
 
-        Changes to the caller's own rights and user go last, because the other changes need those rights.
+        Changes to those and to the caller's user go last, because the other changes need the rights.
         """
         me, own = f"User:{self.site.user}", set[ResourceKey]()
         for key in [key for key, change in planned.items() if change.before is not None]:
@@ -289,7 +298,30 @@ class ApplyPlan:
             sign = -1 if deleting else 1
             return *last, key in self._regranted, deleting, sign * kind_rank, sign * within, change.action
 
-        return sorted(planned.values(), key=rank)
+        return sorted(planned.values(), key=rank), own
+
+    def _may_read_rules(self) -> bool:
+        with suppress(NotAllowed):
+            self.site.require(self.site.namespace, "DESCRIBE")
+            return True
+        return False
+
+    def _place_rules(self, changes: list[PlannedChange], own: set[ResourceKey]) -> list[PlannedChange]:
+        """Moves the changes of data rules into one step, and has the broker judge it."""
+        rules, subjects = self.rules, cast(SubjectHandler, self.handlers["schema"])
+        step = [each for each in changes if each.key.kind == "rule"]
+        if not step and not (compacts_with_new_key_schema(changes) and self._may_read_rules()):
+            return changes
+        order = RuleOrder(self.site, changes, subjects, rules.parse_after(()), rules.parse_after(step))
+        changes = order.sort_changes(own)
+        if step:
+            at = changes.index(step[0])
+            rules.check_together(step, list_uncompacted_topics(changes[:at], self.site.namespace))
+            rules.precedes_schemas = any(map(subjects.gains_versions, changes[at:]))
+            if rules.precedes_schemas:
+                # The plan has judged the schemas under the masks in force, which are all that readers knew.
+                subjects.lift_also([each.key.name for each in step if each.wanted])
+        return changes
 
 
 def _warn_of_unknown_sets(take_over: Collection[str], others: Sequence[NamedSet]) -> None:

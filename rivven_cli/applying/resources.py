@@ -190,6 +190,8 @@ class Handler(ABC):
     entry: ClassVar[type[FileEntry]]
     together: ClassVar[int] = 1
     """The maximum number of changes in one request."""
+    is_atomic: ClassVar[bool] = False
+    """Whether all changes of this kind are one request, which makes all of them or none."""
     labelled: ClassVar[bool] = True
     """Whether a named apply set labels the resources of this kind that it creates, so that --prune may delete
     them.
@@ -236,7 +238,7 @@ class Handler(ABC):
     def make(self, changes: Sequence[PlannedChange]) -> None:
         """Carries out a group of planned changes on the cluster.
 
-        They all have the same action, and there are at most `together` of them.
+        Unless the kind `is_atomic`, they all have the same action, and there are at most `together` of them.
         """
 
     def review(self, changes: Sequence[PlannedChange]) -> None:  # noqa: B027 - few need it

@@ -15,9 +15,9 @@ from rivven.cluster.metadata.ownership.notes import Note
 from rivven.text import json_text, visible
 from rivven_cli.applying.files import LocatedEntry
 from rivven_cli.applying.handlers import HANDLERS
-from rivven_cli.applying.limits import warn_of_missing_topics
 from rivven_cli.applying.plan import ApplyPlan
 from rivven_cli.applying.resources import ApplySite, Members, PlannedChange, ResourceKey
+from rivven_cli.applying.rules import warn_of_missing_topics
 from rivven_cli.applying.sets import NamedSet, note_listing, read_sets, record_step, titles_of
 from rivven_cli.exits import CommandFailed, Exit, from_client_failure
 from rivven_cli.output import advice_text, show_one, show_rows, warn
@@ -73,6 +73,8 @@ def apply_entries(
     if output == "table":
         _show(plan)
     warn_of_missing_topics(plan.site, plan.wanted)
+    if prune:
+        _warn_of_unknown_set(plan)
     try:
         # Check every guarded deletion before the first change, so that a refusal changes nothing.
         if missing := [each for each in plan.changes if each.needs and each.needs not in allowed]:
@@ -82,10 +84,12 @@ def apply_entries(
             raise CommandFailed(reason, "nothing was changed", Exit.REFUSED)
         if not dry_run:
             runner.run()
-        for kind in dict.fromkeys(key.kind for key in plan.wanted):
+        for kind in dict.fromkeys(key.kind for key in (*plan.wanted, *(each.key for each in plan.changes))):
             changes = [change for change in plan.changes if change.key.kind == kind]
             if dry_run or not changes:
                 plan.handlers[kind].review(changes)
+        if plan.rules.precedes_schemas and not dry_run:
+            plan.rules.review(())
     finally:
         # A script gets its result even after a failure, with the changes that were made marked as done.
         if output != "table":
@@ -112,6 +116,19 @@ def _name_places(session: CliSession, plan: ApplyPlan) -> None:
     keys = [change.key for change in plan.changes]
     session.notice.name(plan.site.realm)
     session.notice.name_also(plan.site.tenant if key.kind == "namespace" else key.realm for key in keys)
+
+
+def _warn_of_unknown_set(plan: ApplyPlan) -> None:
+    """It is no error, because a set that has pruned everything is gone at the next run."""
+    if plan.set is None or plan.set.marks or plan.set.notes:
+        return
+    if any(change.before is None for change in plan.changes):  # This is the set's first run.
+        return
+    place = f"in {plan.site.realm}" if plan.site.realm else "outside tenants"
+    warn(
+        f"warning: --prune has nothing to look at: there is no set {plan.set.name} {place}; if it was applied"
+        " with --tenant or --namespace, give the same option"
+    )
 
 
 def _warn_of_what_stays(plan: ApplyPlan) -> None:
@@ -199,20 +216,31 @@ class ApplyRunner:
         self.has_taken_over = True
 
     def _change_batches(self) -> Iterator[list[PlannedChange]]:
-        for (kind, _), group in groupby(self._plan.changes, lambda change: (change.key.kind, change.action)):
-            alike, size = list(group), self._plan.handlers[kind].together
-            yield from (alike[start : start + size] for start in range(0, len(alike), size))
+        for kind, of_kind in groupby(self._plan.changes, lambda change: change.key.kind):
+            handler = self._plan.handlers[kind]
+            if handler.is_atomic:
+                yield list(of_kind)
+                continue
+            for _, group in groupby(of_kind, lambda change: change.action):
+                alike, size = list(group), handler.together
+                yield from (alike[start : start + size] for start in range(0, len(alike), size))
 
     def _apply_changes(self, changes: list[PlannedChange]) -> None:
-        plan = self._plan
+        plan, handler = self._plan, self._plan.handlers[changes[0].key.kind]
         new = [each.key for each in changes if plan.gets_label(each)]
         self._update_ownership_labels(
             dict.fromkeys(new, "claimed"), [each.key for each in changes if each.wanted is None]
         )
         try:
-            plan.handlers[changes[0].key.kind].make(changes)
-        except (Refused, NotAllowed):
-            if len(changes) == 1:  # Keep older claims: another apply may just have created the resource.
+            handler.make(changes)
+        except ClientFailed as failure:
+            is_refused = isinstance(failure, Refused | NotAllowed)
+            if handler.is_atomic:  # Its conflict with a concurrent change is BUSY.
+                made_nothing = is_refused or failure.kind is FailureKind.BUSY
+            else:
+                made_nothing = is_refused and len(changes) == 1
+            if made_nothing:
+                # Keep older claims: another apply may just have created the resource.
                 self._unsaid = {key: "dropped" for key in new if key not in plan.marks}
             raise
         self._unsaid = dict.fromkeys(new, "made")

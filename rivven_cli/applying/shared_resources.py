@@ -15,7 +15,7 @@ from collections.abc import Collection, Mapping, Sequence
 from typing import NamedTuple
 
 from rivven_cli.applying.access import member_of, rule_of
-from rivven_cli.applying.resources import PlannedChange, ResourceKey
+from rivven_cli.applying.resources import Members, PlannedChange, ResourceKey
 from rivven_cli.applying.sets import Digests, NamedSet, titles_of
 
 Planned = Mapping[ResourceKey, PlannedChange]
@@ -62,28 +62,47 @@ def find_spared(planned: Planned, others: Sequence[NamedSet]) -> dict[ResourceKe
     guards: dict[ResourceKey, list[NamedSet]] = {}
     for change in deletions if spared else ():
         for key, needing in spared.items():
-            if _guards(change, key):
+            if _guards(change, planned[key]):
                 guards.setdefault(change.key, []).extend(needing)
     return guards | spared
 
 
-def _guards(change: PlannedChange, key: ResourceKey) -> bool:
-    """Whether a planned deletion is that of a mask or Deny ACL which applies to the resource `key`."""
+def _guards(change: PlannedChange, spared: PlannedChange) -> bool:
+    """Whether a planned deletion is that of a mask or Deny ACL which applies to a spared resource."""
+    key = spared.key
     is_topic = key.kind == "topic" and key.realm == change.key.realm
     if change.key.kind == "rule" and change.before is not None:
-        patterns = change.before["topics"] if change.before["type"] == "MaskField" else ()
+        patterns = change.before["topics"] if _hides_data(change.before) else ()
         return is_topic and any(
             key.name.startswith(each[:-1]) if each.endswith("*") else key.name == each for each in patterns
         )
     if change.key.kind != "acl" or (rule := rule_of(change.key)).permission != "deny":
         return False
-    if key.kind in ("user", "role"):
-        return rule.principal == f"{key.kind.title()}:{key.name}"
+    if rule.principal in _principals_of(spared):
+        return True
     if not is_topic or rule.resource_type != "topic":
         return False
     if rule.pattern == "prefixed":
         return key.name.startswith(rule.resource)
     return rule.resource in ("*", key.name)
+
+
+def _hides_data(rule: Members) -> bool:
+    if rule["type"] == "DetectPii":
+        return any(each["type"] != "warn" for each in rule["config"].get("actions", ()))
+    return bool(rule["type"] != "Validate")
+
+
+def _principals_of(spared: PlannedChange) -> set[str]:
+    """Returns the principals whose denials limit a user, a role, or the member of a role."""
+    kind, _, name = spared.key
+    if kind == "user":
+        groups = (spared.before or {}).get("groups", ())
+        return {f"User:{name}", "User:*", *(f"Group:{group}" for group in groups)}
+    if kind == "member":
+        role, _, member = name.partition(" ")
+        return {f"Role:{role}", member, "User:*"}
+    return {f"Role:{name}"} if kind == "role" else set()
 
 
 def describe_members(key: ResourceKey, others: Sequence[NamedSet]) -> list[str]:

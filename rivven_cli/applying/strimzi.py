@@ -9,7 +9,7 @@ from typing import Any, Literal
 
 from rivven.cluster.metadata.topic_names import RESERVED_TOPICS
 from rivven_cli.applying.access import AclFileEntry, MovedUserEntry
-from rivven_cli.applying.limits import QuotaFileEntry
+from rivven_cli.applying.quotas import QuotaFileEntry
 from rivven_cli.applying.resources import Amount, EntryFault, FileEntry
 from rivven_cli.applying.topics import Count, TopicEntry
 from rivven_cli.output import warn

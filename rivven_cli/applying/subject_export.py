@@ -56,12 +56,14 @@ def describe_registry_settings(registry: RegistryApi) -> Iterator[str]:
 def _entry(registry: RegistryApi, subject: str) -> Members:
     """Returns a schema subject's entry for an apply file.
 
-    It lists all versions, because references may name any of them, and masks collect tags from all.
+    It lists all versions that are not deleted, because references may name any of them, and masks collect
+    tags from all. `mask_omissions` names the deleted ones.
     """
     config = registry.setting("config", subject)
     if others := sorted(config.keys() - SUBJECT_SETTINGS.values()):
         warn(f"the file leaves out the settings {', '.join(others)} of the subject {subject}")
     if config.get("alias"):
+        warn(f"the file leaves out the versions of {subject}, because it is an alias; masks still read them")
         return {}
     settings, versions = subject_settings(config), list[Members]()
     for number in registry.versions(subject):

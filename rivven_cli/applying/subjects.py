@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import re
+from collections import Counter
 from collections.abc import Collection, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from graphlib import CycleError, TopologicalSorter
@@ -39,6 +41,12 @@ _Name = Annotated[str, Meta(min_length=1, max_length=512)]
 _Number = Annotated[int, Meta(ge=1, lt=2**31)]
 _CHOICES = {"type": SCHEMA_TYPES, "compatibility": LEVELS, "policy": ("STRICT", "LENIENT")}
 _CHAIN_MAX = 100
+_FIELD_NAME = {
+    "AVRO": re.compile(r'"name"\s*:\s*"([^"]*)"'),
+    "PROTOBUF": re.compile(r"(\w+)\s*=\s*\d"),
+    "JSON": re.compile(r'"([^"]*)"\s*:\s*(?:\{|true)'),
+}
+"""Finds at least the names of a schema's fields, without the extra `registry`."""
 
 
 class ReferenceEntry(FileEntry, frozen=True, kw_only=True):
@@ -99,6 +107,7 @@ class SubjectHandler(Handler):
         super().__init__(site)
         self._declared: dict[str, list[DeclaredVersion]] = {}
         self._live: dict[str, list[int]] = {}
+        self._existing: set[str] = set()
         self._configs: dict[str, Members] = {}
         self._needs: dict[str, set[str]] = {}
         """For each changed schema subject, the subjects that it refers to.
@@ -131,14 +140,14 @@ class SubjectHandler(Handler):
         yield DeclaredResource(ResourceKey(self.kind, self.site.namespace, subject), members)
 
     def present(self, keys: Collection[ResourceKey] | None) -> dict[ResourceKey, Members]:
-        found, existing = {}, set(self._registry.subjects(":*:"))
+        found, self._existing = {}, set(self._registry.subjects(":*:"))
         for key in keys or ():
             if key.realm != self.site.namespace:
                 continue
             config = self._configs[key.name] = self._registry.setting("config", key.name)
             if config.get("alias"):
                 raise ValueError(f"{key.name} is an alias: name the subject {config['alias']}")
-            if key.name in existing:
+            if key.name in self._existing:
                 live = self._live[key.name] = self._registry.versions(key.name)
                 found[key] = {"versions": len(live), **subject_settings(config)}
         return found
@@ -337,12 +346,40 @@ class SubjectHandler(Handler):
                 if version.entry.breaking:
                     registry.change_setting("config", subject, {"compatibility": new["compatibility"]})
 
+    def exists(self, subject: str) -> bool:
+        """Whether the registry has this subject, or the files declare it."""
+        return subject in self._existing or subject in self._declared
+
+    def is_referenced(self, subject: str) -> bool:
+        declared = (version for versions in self._declared.values() for version in versions)
+        return any(target.subject == subject for each in declared for target in each.targets or ())
+
+    def gains_versions(self, change: PlannedChange) -> bool:
+        return change.key.kind == self.kind and bool(self._new_versions(change))
+
+    def may_add_fields(self, change: PlannedChange) -> bool:
+        """Whether a new version may have a field that the subject's latest one lacks."""
+        subject = change.key.name
+        if subject not in self._live:
+            return True
+        known = _count_field_names(self._stored_version(subject, "latest").source)
+        return any(_count_field_names(each.source) - known for each in self._new_versions(change))
+
+    def lift_also(self, masks: Sequence[str]) -> None:
+        for subject in self._declared:
+            self._lift.setdefault(subject, []).extend(masks)
+
     def _new_versions(self, change: PlannedChange) -> list[DeclaredVersion]:
         return [each for each in self._declared.get(change.key.name, ()) if each.number is None]
 
     def _settings(self, change: PlannedChange) -> Members:
         old = subject_settings(self._configs[change.key.name])
         return {name: change.after.get(name, value) for name, value in old.items()}
+
+
+def _count_field_names(source: SchemaSource) -> Counter[str]:
+    texts = source.text, *(text for _, text in source.references)
+    return Counter(name for text in texts for name in _FIELD_NAME[source.type].findall(text))
 
 
 def _schema_source(entry: VersionEntry, folder: Path) -> SchemaSource:

@@ -65,6 +65,11 @@ class DataRulesFeature:
         """The secret from which masks derive their tokens."""
         return self._s.agreed_secret(MASK_TOKEN, "make tokens")
 
+    def list_configured(self) -> list[str]:
+        """Returns the keys of this node's configuration that add to the stored rules."""
+        turned_on = {"pii_detection": bool(self._local_rules), "protect_masks": self.protect_masks}
+        return [f"data_governance.{key}" for key, is_on in turned_on.items() if is_on]
+
     def of(self, topic: str) -> TopicRules | None:
         """Returns the data rules that cover a topic now, by its stored name, or None if there are none."""
         image = self._s.metadata.image

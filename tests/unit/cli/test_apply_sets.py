@@ -97,6 +97,16 @@ def test_spared_user_keeps_its_deny_acls():
     assert spared(listing(eve), deleted) == {eve, denial}
 
 
+def test_spared_user_or_member_keeps_the_deny_acls_of_its_groups_and_role():
+    eve, member = ResourceKey("user", "", "eve"), ResourceKey("member", "", "clerks Group:night")
+    denials = {
+        name: acl("deny", "cards", principal=name) for name in ("Group:night", "Role:clerks", "Group:day")
+    }
+    deleted = {each: {} for each in denials.values()}
+    assert spared(listing(eve), deleted | {eve: {"groups": ["night"]}}) == {eve, denials["Group:night"]}
+    assert spared(listing(member), deleted | {member: {}}) == {member, *deleted} - {denials["Group:day"]}
+
+
 def test_tenant_and_namespace_are_spared_for_what_another_set_has_inside():
     names = {"acme": "tenant", "acme/prod": "namespace", "acme/pro": "namespace", "acm": "tenant"}
     deleted = {ResourceKey(kind, name, name): {} for name, kind in names.items()}

@@ -81,11 +81,17 @@ class RollbackRequest(_ChangeRequest):
 
 class RevisionQuery(Input):
     revision: int | None = Field(default=None, ge=1, description="An earlier one, if it is still kept.")
+    configured: bool = Field(default=False, description="Also name what this node's configuration adds.")
 
 
 class RulesInForce(BaseModel):
     revision: int = Field(description="0 before the first change.")
     rules: list[RuleDocument]
+    configured: list[str] = Field(
+        default=[],
+        description="If asked for: the keys of `data_governance` that are turned on at this node.",
+        exclude_if=lambda value: not value,
+    )
 
 
 class RulesDifference(BaseModel):
@@ -177,7 +183,8 @@ class _Handlers:
         family, number = self._data_rules(call), call.query.revision
         rules = family.rules if number is None else _find_revision(family, number).rules
         documents = [RuleDocument(**document_of(rule)) for rule in rules]
-        return RulesInForce(revision=number or family.revision, rules=documents)
+        configured = self._feature.list_configured() if call.query.configured else []
+        return RulesInForce(revision=number or family.revision, rules=documents, configured=configured)
 
     async def history(self, call: AdminRequest[object, PageQuery]) -> Listing[RevisionInfo]:
         revisions = self._data_rules(call).revisions
@@ -251,7 +258,12 @@ class _Handlers:
         removed: Collection[str] = (),
     ) -> RulesChanged:
         """`stated` are the rules in the request. They are reviewed if it changes nothing."""
-        from rivven.rules.weakened_masks import describe_lifting, lifted_masks, protect_masks_refusal
+        from rivven.rules.weakened_masks import (
+            WOULD_BE_REFUSED,
+            describe_lifting,
+            lifted_masks,
+            protect_masks_refusal,
+        )
 
         # A controller of an older version could not say why it refuses.
         self._root.image.nodes.require_level(DATA_RULES_LEVEL, "rules on data")
@@ -277,7 +289,7 @@ class _Handlers:
         warnings += await self._unmasked_copy_warnings(call, new_rules)
         if call.body.dry_run:
             revision = command.after
-            warnings += [f"this would be refused: {refusal}"] if refusal else []
+            warnings += [WOULD_BE_REFUSED + refusal] if refusal else []
         else:
             revision = await self._metadata(call).submit(command)
             audited = {word: names[:NAMES_AUDITED] for word, names in difference.items() if names}

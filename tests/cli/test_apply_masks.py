@@ -1,0 +1,233 @@
+"""`rivven apply` never shows what its old and new masks both hide, and `export` names what they need."""
+
+import json
+from dataclasses import replace
+from pathlib import Path
+
+import pytest
+
+from rivven_cli.applying.run import ApplyRunner
+from rivven_cli.exits import Exit
+from tests.cli.in_process import QUICK_LOGINS, Terminal
+from tests.conformance.client import Client, fresh
+from tests.shipped.plain_logins import PlainLoginBroker
+from tests.shipped.registry import RegistryHttp, record, user_with
+from tests.shipped.tenants import api_of, make_tenant
+
+pytestmark = pytest.mark.slow
+
+EMAIL = "ada@example.com"
+PERSON = json.dumps({"email": EMAIL})
+TAGGED = {"name": "email", "type": "string", "confluent:tags": ["PII"]}
+PHONE = {"name": "phone", "type": "string", "default": ""}
+COMPACT = {"cleanup.policy": "compact"}
+ALLOW = "--allow-delete masks,topics,denials"
+
+
+@pytest.fixture(scope="module")
+def broker(tmp_path_factory):
+    extra = {"data_governance": {"protect_masks": True}, **QUICK_LOGINS}
+    directory = tmp_path_factory.mktemp("masks")
+    with PlainLoginBroker(directory, settings={"num.partitions": 1}, extra=extra).unharmed() as running:
+        yield running
+
+
+@pytest.fixture
+def rivven(broker, tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+    return Terminal(broker)
+
+
+@pytest.fixture
+def topic():
+    return fresh("people").replace("-", "")
+
+
+def mask(name, *topics, **config):
+    config = {"when": "write", **(config or {"fields": ["email"]})}
+    return {"name": name, "topics": list(topics), "type": "MaskField", "config": config}
+
+
+def schema(subject, *fields):
+    return {"subject": subject, "schema": record(*fields)}
+
+
+def apply(rivven, document, options="", code=Exit.OK):
+    Path("wanted.json").write_text(json.dumps(document))
+    return rivven(f"apply -f wanted.json {ALLOW} {options}", code)
+
+
+def steps(rivven, document, options=""):
+    changes = json.loads(apply(rivven, document, f"{options} -o json").out)["changes"]
+    assert all(each["done"] for each in changes)
+    return [f"{each['action']} {each['kind']}" for each in changes]
+
+
+def state(rivven):
+    api = api_of(rivven.broker)
+    names = sorted(each["name"] for each in api.listing("/v1/topics"))
+    return api.get("/v1/rules"), api.get("/registry/subjects"), names
+
+
+def refusal(rivven, document, options="", code=Exit.REFUSED):
+    """The dry run and the real one give the same refusal, and change nothing, not even a harmless schema."""
+    document = document | {"schemas": [schema(fresh("other") + "-value", "id"), *document.get("schemas", ())]}
+    before = state(rivven)
+    dry, real = (apply(rivven, document, f"{options} {how}", code).err for how in ("--dry-run", ""))
+    assert dry == real
+    assert state(rivven) == before
+    return real
+
+
+def compacted_with_a_record(rivven, topic, options="", **document):
+    apply(rivven, {"topics": [{"name": topic, "config": COMPACT}], **document}, options)
+    rivven(f"produce {topic} '{PERSON}' --key ada")
+
+
+def test_no_record_is_stored_clear_between_the_steps_of_an_apply(broker, rivven, topic, monkeypatch):
+    moved, renamed, own = f"{topic}a", f"{topic}b", f"--name {topic} --prune"
+    topics = [{"name": name} for name in (topic, moved, renamed)]
+    apply(rivven, {"topics": topics, "rules": [mask(topic, topic, moved), mask(renamed, renamed)]}, own)
+    before, make = state(rivven)[0]["revision"], ApplyRunner._apply_changes
+    with Client(broker.connection()) as client:
+
+        def make_and_write(runner, changes):
+            make(runner, changes)
+            for name in (moved, renamed):
+                client.produced(name, PERSON.encode())
+
+        monkeypatch.setattr(ApplyRunner, "_apply_changes", make_and_write)
+        rules = [mask(topic, topic), mask(moved, moved), mask(f"{renamed}2", renamed)]
+        apply(rivven, {"topics": [*topics, {"name": f"{topic}c"}], "rules": rules}, own)
+    assert state(rivven)[0]["revision"] == before + 1
+    for name in (moved, renamed):
+        assert rivven(f"consume {name} --from-beginning --exit-at-end").out == '{"email": "****"}\n' * 2
+    owned = rivven.json(f"apply --list-sets --name {topic}")
+    assert {each["name"] for each in owned if each["kind"] == "rule"} == {each["name"] for each in rules}
+
+
+def test_compacted_topic_gets_a_rule_of_its_own_and_later_goes_with_it(rivven, topic):
+    own, shared = f"--name {topic} --prune", mask(topic, f"{topic}a")
+    compacted_with_a_record(rivven, topic, own, rules=[mask(topic, topic, f"{topic}a")])
+    split = {"topics": [{"name": topic}], "rules": [shared, mask(f"{topic}own", topic)]}
+    assert steps(rivven, split, own) == ["change rule", "create rule"]
+    assert "compacted" in refusal(rivven, split | {"rules": [shared]}, own)
+
+    successor = {"topics": [{"name": f"{topic}b"}], "rules": [shared, mask(f"{topic}b", f"{topic}b")]}
+    assert "would be refused" not in apply(rivven, successor, f"{own} --dry-run").err
+    assert steps(rivven, successor, own) == ["delete topic", "create rule", "delete rule", "create topic"]
+
+
+def test_dry_run_refuses_what_the_broker_would_and_the_real_run_changes_nothing(rivven, topic):
+    compacted_with_a_record(rivven, topic)
+    assert "key: clear" in refusal(rivven, {"rules": [mask(topic, topic)]})
+    patterns = [[{"name": f"{rule}{n}", "regex": f"{rule}{n}"} for n in range(40)] for rule in "ab"]
+    too_many = [mask(f"{topic}{at}", f"{topic}x", patterns=each) for at, each in enumerate(patterns)]
+    assert "80 patterns" in refusal(rivven, {"rules": too_many})
+
+
+def test_two_changes_of_a_compacted_topics_keys_are_refused_in_one_run(rivven, topic):
+    apply(rivven, {"topics": [{"name": topic}]})
+    rivven(f"produce {topic} '{PERSON}' --key ada")
+    both = {"topics": [{"name": topic, "config": COMPACT}], "rules": [mask(topic, topic)]}
+    assert "cleanup.policy" in refusal(rivven, both)
+
+
+def test_mask_precedes_a_new_field_and_follows_the_tag_that_it_needs(rivven, topic):
+    subject = f"{topic}-value"
+
+    def file(declared, **selected):
+        return {"schemas": [schema(subject, *declared)], "rules": [mask(topic, topic, **selected)]}
+
+    first = file(["email"], fields=["email"]) | {"topics": [{"name": topic}]}
+    assert steps(rivven, first) == ["create schema", "create rule", "create topic"]
+    assert subject in refusal(rivven, file([TAGGED, PHONE], tags=["PII"], fields=["phone"]))
+    assert steps(rivven, file([TAGGED], tags=["PII"])) == ["change schema", "change rule"]
+    wider = file([TAGGED, PHONE], tags=["PII"], fields=["phone"])
+    assert steps(rivven, wider) == ["change rule", "change schema"]
+
+
+def test_first_mask_of_a_topic_does_not_refuse_the_key_schema_that_comes_with_it(rivven, topic):
+    apply(rivven, {"topics": [{"name": topic}]})
+    schemas = [schema(f"{topic}-key", "id"), schema(f"{topic}-value", "email")]
+    done = apply(rivven, {"schemas": schemas, "rules": [mask(topic, topic)]})
+    assert "selects nothing" not in done.err
+    assert {f"{topic}-key", f"{topic}-value"} <= set(state(rivven)[1])
+
+
+def test_mask_is_lifted_only_after_its_readers_have_gone(rivven, topic):
+    own = f"--name {topic} --prune"
+    acls = [{"principal": "user:eve", "resource": f"topic:{topic}", "actions": ["READ"]}]
+    apply(rivven, {"acls": acls, "rules": [mask(topic, topic, fields=["email", "phone"])]}, own)
+    narrower = {"topics": [{"name": f"{topic}a"}], "rules": [mask(topic, topic)]}
+    assert f"less of {topic}" in refusal(rivven, narrower | {"rules": [mask(topic, f"{topic}a")]}, own)
+    assert steps(rivven, narrower, own) == ["create topic", "delete acl", "change rule"]
+
+
+def test_concurrent_change_of_rules_is_not_overwritten(broker, rivven, topic, monkeypatch):
+    run, theirs = ApplyRunner.run, mask(topic, topic, fields=["phone"])
+
+    def run_after_a_colleague(runner):
+        api_of(broker).patch("/v1/rules", {"rules": [theirs]})
+        run(runner)
+
+    monkeypatch.setattr(ApplyRunner, "run", run_after_a_colleague)
+    apply(rivven, {"rules": [mask(topic, topic), mask(f"{topic}a", topic)]}, f"--name {topic}", Exit.EXISTS)
+    assert [each for each in state(rivven)[0]["rules"] if topic in each["name"]] == [theirs]
+    assert not [each for each in api_of(broker).listing("/v1/marks") if each["set"] == topic]
+
+
+def test_rights_on_some_rules_and_topics_change_no_rule_and_give_an_export_that_says_so(
+    broker, rivven, topic
+):
+    apply(
+        rivven, {"schemas": [schema(f"{topic}-value", TAGGED)], "rules": [mask(topic, topic, tags=["PII"])]}
+    )
+    rights = {f"rule:{topic}": ["unmask"], "cluster": ["DESCRIBE", "DESCRIBE_CONFIGS"], "topic:other*": ["*"]}
+    limited = replace(rivven, account=user_with(broker, rights))
+    assert "ALTER" in refusal(limited, {"rules": [mask(topic, topic)]}, code=Exit.DENIED)
+    exported = limited("export")
+    assert f"{topic}-value" not in exported.out
+    assert f"schemas of {topic} that you may not describe" in exported.err
+
+
+def test_export_names_what_masks_need_beside_the_file(broker, rivven, topic):
+    value, gone, alias = f"{topic}-value", f"{topic}gone", f"{topic}-key"
+    versions = schema(value, "email") | {"earlier": [{"schema": record(TAGGED)}]}
+    rule = mask(topic, topic, tags=["PII"], subjects=[gone])
+    apply(rivven, {"topics": [{"name": topic}], "schemas": [versions, schema(gone, TAGGED)], "rules": [rule]})
+    assert topic not in rivven("export").err
+    with RegistryHttp(broker) as registry:
+        registry.delete(f"/subjects/{value}/versions/1").raise_for_status()
+        registry.delete(f"/subjects/{gone}").raise_for_status()
+        registry.put(f"/config/{alias}", json={"alias": value}).raise_for_status()
+    told = rivven("export").err
+    for subject in (f"version 1 of {value}", f"subject {gone}", f"alias of the subject {alias}"):
+        assert subject in told
+    assert "mask-token" in told and "data_governance.protect_masks" in told
+    assert "may also" not in told and "may not describe" not in told
+
+
+def test_prune_spares_the_detection_and_the_group_denial_that_another_set_needs(rivven, topic):
+    def detection(action):
+        config = {"patterns": ["email"], "actions": [{"type": action, "severity": "high"}]}
+        return {"name": f"{topic}{action}", "topics": [topic], "type": "DetectPii", "config": config}
+
+    shared = {"topics": [{"name": topic}], "users": [{"name": topic, "groups": ["night"]}]}
+    denial = {"principal": "group:night", "resource": "topic:pay", "actions": ["READ"], "permission": "deny"}
+    apply(
+        rivven, shared | {"acls": [denial], "rules": [*map(detection, ("mask", "warn"))]}, f"--name {topic}"
+    )
+    apply(rivven, shared, f"--name {topic}a")
+    assert steps(rivven, {"topics": []}, f"--name {topic} --prune") == ["delete rule"]
+    assert [each["name"] for each in state(rivven)[0]["rules"] if topic in each["name"]] == [f"{topic}mask"]
+
+
+def test_prune_in_the_wrong_place_says_that_the_set_is_not_there(broker, rivven):
+    acme = make_tenant(broker, "acme")
+    in_tenant, in_prod = (replace(rivven, account=acme.account(each)) for each in (None, "prod"))
+    assert "no set" not in apply(in_tenant, {"topics": [{"name": "a"}]}, "--name shop --prune").err
+    for elsewhere in (rivven, in_prod):
+        assert "no set shop" in apply(elsewhere, {"topics": []}, "--name shop --prune").err
+    misplaced = {"topics": [{"name": "b", "namespace": "prod"}], "rules": [mask("b", "b")]}
+    assert "b is in acme/prod" in apply(in_tenant, misplaced, "--dry-run").err
