@@ -137,7 +137,7 @@ def _matches_annotation(value: Any, hint: Any) -> bool:
         return any(_matches_annotation(value, choice) for choice in inner)
     if kind is Literal:
         return value in inner
-    if kind is tuple:
+    if kind is tuple and inner:
         return (
             isinstance(value, (tuple, list))
             and len(value) == len(inner)

@@ -19,12 +19,16 @@ from rivven_client.fork_and_exit import inherited_client_error
 from rivven_client.tables.blind_spots import BlindSpots
 from rivven_client.tables.column_uses import Uses
 from rivven_client.tables.columns import unique_names
+from rivven_client.tables.field_warnings import field_warnings
+from rivven_client.tables.fields import TableField, null_types
 from rivven_client.tables.masks import Masks, mark_columns
-from rivven_client.tables.plan import QueryPlan, Typing
 from rivven_client.tables.range_reader import OnProgress, RangeReader
 from rivven_client.tables.skipped_records import LeftOut
 from rivven_client.tables.statement import topics_read_by
-from rivven_client.tables.syntax import Node, Syntax
+from rivven_client.tables.syntax import Syntax
+from rivven_client.tables.time_casts import TimeCasts
+from rivven_client.tables.time_fields import TimeFields
+from rivven_client.tables.time_operands import MACROS, TimeOperands
 from rivven_client.tables.topic import TableOptions, TopicTable
 
 Result = TypeVar("Result")
@@ -73,7 +77,8 @@ class QueryEngine:
         self._tables: list[TopicTable] = []
         self._masks: list[Masks] = []
         self._blind_spots: list[BlindSpots] = []
-        self._plan: QueryPlan | None = None
+        self._uses: Uses | None = None
+        self._doubts: dict[TableField, str] = {}
         self._pid = os.getpid()
         self._thread = ThreadPoolExecutor(1, "rivven-query")
         self._running: Future[Any] | None = None
@@ -95,7 +100,8 @@ class QueryEngine:
         """Returns the warnings that say why the query's result may be wrong."""
         masks = filter(None, map(Masks.warning, self._masks))
         unseen = [warning for each in self._blind_spots for warning in each.warnings()]
-        return [*masks, *map(str, self.left_out), *unseen, *(self._plan.warnings() if self._plan else ())]
+        fields = field_warnings(self._uses, self._tables, self._doubts) if self._uses else []
+        return [*masks, *map(str, self.left_out), *unseen, *fields]
 
     def start(self, sql: str, parameters: Sequence[Any], options: TableOptions, each: str = "") -> None:
         """Reads the topics to find their columns, and starts the SQL statement.
@@ -103,19 +109,16 @@ class QueryEngine:
         `each` is an expression to apply to every column of the result, such as `{}::VARCHAR`.
         """
         topics, peek = self._call(self._open, sql)
-        syntax = Syntax(self._database)
-        tree = self._call(syntax.tree, sql)
-        uses = self._call(Uses, syntax, tree, parameters)
+        tree = self._call(Syntax(self._database).tree, sql)
+        uses = self._call(Uses, tree)
         self._tables = [TopicTable(self._reader, topic, options, uses) for topic in topics]
         for table in self._tables:
             table.infer_columns(None if options.latest_per_key else peek)
             self._masks.append(Masks(self._reader.connection, table, columns=bool(uses.describes)))
             self._blind_spots.append(BlindSpots(table, uses, tree))
-        plan = QueryPlan(uses, self._tables)
-        texts = self._call(self._rewritten, sql, tree, uses, plan)
         self._view = _LATEST if options.latest_per_key else _ALL
-        self._plan = plan  # Its warnings may explain why DuckDB refuses the statement.
-        self._call(self._attempt, plan, texts, parameters, each)
+        self._uses = uses  # The warnings may explain why DuckDB refuses the statement.
+        self._call(self._attempt, sql, uses, parameters, each)
 
     def next_batch(self) -> pa.RecordBatch | None:
         batch = self._call(next, self._result, None)
@@ -162,35 +165,36 @@ class QueryEngine:
         parse = "SELECT json_serialize_sql(?, skip_null := true, skip_empty := true)"
         return topics_read_by(self._database.execute(parse, [sql]).fetchall()[0][0])
 
-    def _rewritten(self, sql: str, tree: Node, uses: Uses, plan: QueryPlan) -> tuple[str, str]:
-        """Returns two versions of the SQL statement: with casts of its text fields to times, and without."""
-        syntax = Syntax(self._database)
-        if mark_columns(syntax, uses.describes, self._masks):
-            sql = syntax.sql(tree)
-        return syntax.sql(tree) if plan.rewrite(syntax, tree) else sql, sql
-
-    def _attempt(self, plan: QueryPlan, texts: tuple[str, str], parameters: Sequence[Any], each: str) -> None:
-        """Runs the SQL statement in the first way that DuckDB accepts.
-
-        The ways (`Typing`) differ in how text fields that hold times are typed.
-        """
-        tried, failures = [], []
-        for plan.typing in Typing:
-            sql = texts[0] if plan.typing is Typing.CASTS else texts[1]
-            types = list(map(plan.types, self._tables))
-            if (sql, types) in tried:
-                continue
-            tried.append((sql, types))
-            for number, (table, chosen) in enumerate(zip(self._tables, types, strict=True)):
-                table.retype(chosen)
-                self._database.register(f"topic {number}", table)
-                self._database.register(table.topic, self._database.sql(self._view.format(number)))
+    def _attempt(self, sql: str, uses: Uses, parameters: Sequence[Any], each: str) -> None:
+        """Runs the SQL statement. If DuckDB refuses it, it is tried with text wherever text can be right."""
+        self._database.execute(MACROS).fetchall()
+        try:
+            self._run(sql, uses, parameters, each, keep_texts=False)
+        except (duckdb.BinderException, duckdb.ConversionException) as error:
             try:
-                return self._execute(sql, parameters, each)
-            except (duckdb.BinderException, duckdb.ConversionException, duckdb.ParserException) as error:
-                failures.append(error)
-        plan.typing = Typing.CASTS
-        raise failures[0]
+                self._run(sql, uses, parameters, each, keep_texts=True)
+            except duckdb.Error:
+                raise error from None
+
+    def _run(self, sql: str, uses: Uses, parameters: Sequence[Any], each: str, *, keep_texts: bool) -> None:
+        nulls = [{} if keep_texts else null_types(table, uses) for table in self._tables]
+        syntax, times = Syntax(self._database), TimeFields(self._tables)
+        tree, changed = syntax.tree(sql), False
+        if times or any(nulls):
+            for table, chosen in zip(self._tables, nulls, strict=True):
+                table.retype(chosen | times.marked_types(table))
+                empty = pa.Table.from_batches([], table.schema)
+                self._database.register(table.topic, empty.drop("_rivven_gone"))
+            operands = TimeOperands(self._database, times, parameters, keep_texts=keep_texts)
+            changed = TimeCasts(self._database, times, operands).rewrite(tree)
+        changed |= mark_columns(syntax, Uses(tree).describes, self._masks)
+        for number, (table, chosen) in enumerate(zip(self._tables, nulls, strict=True)):
+            table.retype(chosen | times.column_types(table))
+            self._database.register(f"topic {number}", table)
+            self._database.register(table.topic, self._database.sql(self._view.format(number)))
+        times.check_keys(self._database)
+        self._execute(syntax.sql(tree) if changed else sql, parameters, each)
+        self._doubts = times.doubts
 
     def _execute(self, sql: str, parameters: Sequence[Any], each: str) -> None:
         relation = self._database.sql(sql, params=list(parameters) or None)

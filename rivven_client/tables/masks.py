@@ -13,7 +13,7 @@ from rivven_client.admin.rest import topic_masks
 from rivven_client.connection import Connection
 from rivven_client.failures import ClientFailed, FailureKind
 from rivven_client.tables.columns import JSON, TEXT, UNKNOWN
-from rivven_client.tables.plan import TableField, fields_of
+from rivven_client.tables.fields import TableField, fields_of
 from rivven_client.tables.syntax import Node, Syntax, literal, nodes
 from rivven_client.tables.topic import TopicTable
 

@@ -4,12 +4,14 @@ SQL."""
 from __future__ import annotations
 
 import json
+import re
 from collections.abc import Iterator
+from copy import deepcopy
 from typing import Any, TypeAlias
 
-import duckdb
-
 Node: TypeAlias = dict[str, Any]
+EQUALITY = re.compile(r"COMPARE_(NOT_?)?(EQUAL|IN|DISTINCT_FROM)")
+"""Matches the kinds of the comparisons that need no order."""
 
 
 def nodes(tree: Any) -> Iterator[Node]:
@@ -21,6 +23,76 @@ def nodes(tree: Any) -> Iterator[Node]:
         for each in tree.values():
             yield from nodes(each)
         yield tree
+
+
+def children(node: Any) -> Iterator[Node]:
+    """Yields the outermost expressions and queries within a part of the syntax tree."""
+    for each in node.values() if isinstance(node, dict) else node if isinstance(node, list) else ():
+        if isinstance(each, dict) and ("class" in each or "cte_map" in each):
+            yield each
+        else:
+            yield from children(each)
+
+
+def operands(node: Node) -> list[Node]:
+    """Returns the values that an expression works on, without its conditions, orders and partitions."""
+    found: list[Node] = [each["expression"] for each in node.get("arguments", ())]
+    found += node.get("children", [])
+    found += [check["then_expr"] for check in node.get("case_checks", ())]
+    keys = "left", "right", "input", "lower", "upper", "else_expr", "child", "lhs"
+    return found + [node[key] for key in keys if node.get(key)]
+
+
+def function_name(node: Node) -> str:
+    """Returns the name of the function that an expression calls, or else the parser's name of its kind."""
+    return str(node.get("function_name", "").lower() or node["type"])
+
+
+def string_literal(node: Node) -> str | None:
+    constant = node["class"] == "CONSTANT" and node["literal"]["kind"] == "STRING"
+    return node["literal"]["text"] if constant else None
+
+
+def path_of(node: Node) -> tuple[str, ...]:
+    """Returns the lowercase names in `a.b`, `(a).b`, `a['b']` or `a->>'$.b'`, or `()` for another expression.
+
+    A base that is not itself a name appears as "".
+    """
+    if "column_names" in node:
+        return tuple(name.lower() for name in node["column_names"])
+    arrow = function_name(node) == "->>"
+    if arrow or node["type"] in ("STRUCT_EXTRACT", "ARRAY_EXTRACT"):
+        whole, part = operands(node)
+        if name := string_literal(part):
+            names = name.lower().removeprefix("$.").split(".") if arrow else [name.lower()]
+            return (*(path_of(whole) or [""]), *names)
+    return ()
+
+
+def contains_class(tree: Any, *classes: str) -> bool:
+    """Whether these expressions contain one of the classes, outside their subqueries."""
+    return any(
+        each.get("class") in classes or ("class" in each and contains_class(list(children(each)), *classes))
+        for each in children([tree])
+    )
+
+
+def is_lambda(node: Node) -> bool:
+    return bool(node["class"] == "LAMBDA" and node["syntax_type"] != "SINGLE_ARROW")  # That arrow reads JSON.
+
+
+def modifiers(query: Node, key: str) -> list[Node]:
+    """Returns the expressions of a query's ORDER BY (`orders`) or DISTINCT ON (`distinct_on_targets`)."""
+    return list(children([each.get(key) for each in query["modifiers"]]))
+
+
+def parts(query: Node) -> list[Node]:
+    """Returns the queries that a UNION, INTERSECT or EXCEPT combines."""
+    return list(children([query.get("children"), query["left"], query["right"]]))
+
+
+def is_distinct(query: Node) -> bool:
+    return any(each.get("distinct_on_targets") == [] for each in query["modifiers"])
 
 
 def replace(node: Node, other: Node) -> None:
@@ -35,6 +107,10 @@ def replace(node: Node, other: Node) -> None:
 
 def literal(text: str) -> str:
     return "'" + text.replace("'", "''") + "'"
+
+
+def quoted(name: str) -> str:
+    return '"' + name.replace('"', '""') + '"'
 
 
 class Syntax:
@@ -65,15 +141,12 @@ class Syntax:
         tree["statements"][0]["node"]["select_list"] = [expression | {"alias": ""}]
         return self.sql(tree).removeprefix("SELECT ")
 
-    def cast(self, expression: Node, kind: str) -> Node:
-        return self.expression(f"NULL::{kind}") | {"child": expression | {"alias": ""}}
-
-    def type_of(self, expression: Node) -> str:
-        """Returns the SQL type of an expression, or "" if DuckDB refuses the expression."""
-        try:
-            return str(self._database.sql(f"SELECT {self.text(expression)}").types[0])
-        except duckdb.Error:
-            return ""
+    def around(self, template: str, *values: Node) -> Node:
+        """Returns the expression `template`, with copies of the values in place of `$1`, `$2` and so on."""
+        found = self.expression(template)
+        for each in [each for each in nodes(found) if each.get("class") == "PARAMETER"]:
+            replace(each, deepcopy(values[int(each["identifier"]) - 1]))
+        return found
 
     def is_time(self, text: str) -> bool:
         return bool(self._call_sql_function("try_cast(? AS TIMESTAMPTZ) IS NOT NULL", text))

@@ -455,9 +455,8 @@ def test_sql_query_time_cast_changes_neither_column_names_nor_parameters(site, v
         "SELECT count(*) FROM (SELECT ts FROM visits) v(x) WHERE x || '' LIKE '%T%'",
     ],
 )
-def test_sql_query_warns_about_time_columns_that_must_remain_text(site, visits, sql):
-    rows, said = answer(site, sql)
-    assert rows == [(3,)] and said.startswith("visits: ts has times, but compares as text")
+def test_sql_query_uses_one_time_both_as_text_and_as_an_instant(site, visits, sql):
+    assert answer(site, sql) == ([(3,)], "")
 
 
 def test_sql_query_warns_of_values_of_an_unexpected_type_that_affect_its_result(site, command):
