@@ -86,9 +86,10 @@ def test_source_connector_status_shows_its_wait_reason_lag_and_stop_reason(shop,
         assert metric("up") == 1
         assert "will go on from its stored position" in check(runner, 0)
         assert len(runner.children(shop.name)) == 1 and "tries again" not in runner.logged()
+        shop.sql("drop table notes")  # A source stops only once it has no table left.
         shop.sql("insert into orders values (2, repeat('a private note', 200000))")
-        row = shown("stopped", lambda row: row["lag_bytes"])
-        assert "too large" in row["reason"] and "private" not in json.dumps(row)
+        row = shown("stopped", lambda row: row["lag_bytes"] and "too large" in row["reason"])
+        assert "private" not in json.dumps(row)
         assert metric("up") == 0
         assert runner.stop() == 0
         shown("ended")
