@@ -139,6 +139,7 @@ SERIES = [
         30,
         300,
     ),
+    ("generated/queries/test_queries.py", "rivven_client/tables/ rivven_client/formats/", 4, 120),
     ("generated/test_keys.py", "keys app rivven_keys/", 1, 40),
     ("generated/backup/test_backup.py", "features/tiered_storage remote keys groups transactions", 1, 60),
     ("generated/backup/test_folder.py", "features/tiered_storage remote", 1, 60),
