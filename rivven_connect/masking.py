@@ -91,11 +91,24 @@ class Masking:
 
         return token
 
+    def key_tokens(self, column: str, form: ValueForm) -> list[object]:
+        """Returns all that decides which values of a key column become which tokens. Empty if none does.
+
+        The secret and the domain are represented by the token of a constant, which gives neither away.
+        """
+        spot = self._keys.rules_at_column(column)
+        if not self._token_key or self._keys.converter(spot, form) is form.convert:
+            return []
+        if spot.mask:
+            return [spot.mask.tokens.of(b"fingerprint")]
+        return [self._keys.tokens.of(b"fingerprint"), *self._keys.selections]
+
 
 class _Masks:
     def __init__(self, masks: list[MaskField], token_key: bytes) -> None:
         self.tokens = Tokenizer(token_key, "\0".join(sorted({mask.token_domain for mask in masks})))
         self._any = bool(masks)
+        self.selections = [(sorted(mask.fields), sorted(mask.except_ or ()), mask.patterns) for mask in masks]
         self._growth = growth = Growth()
         self._root = Selection([Selector("", mask, {}, {}) for mask in masks], token_key, growth).root
         watches = Watches([DataRule("", (), mask) for mask in masks], token_key, growth)

@@ -27,7 +27,7 @@ A snapshot that was interrupted starts again. A chunked one has committed some r
 from __future__ import annotations
 
 import struct
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing, contextmanager
 from threading import Event
@@ -38,8 +38,9 @@ import psycopg2
 from confluent_kafka import KafkaException
 
 from rivven.telemetry.logs import get_logger
-from rivven_client.failures import ClientFailed, NotAllowed
+from rivven_client.failures import ClientFailed
 from rivven_connect.postgres.database import Database, SourceTable, lsn_of
+from rivven_connect.postgres.doubts import Flaw
 from rivven_connect.postgres.hosts import Primary
 from rivven_connect.postgres.names import matches
 from rivven_connect.postgres.new_tables import may_lack_first_changes
@@ -57,7 +58,7 @@ from rivven_connect.postgres.settings import (
     TableBlocked,
     TableStopped,
 )
-from rivven_connect.postgres.snapshot import Snapshot, Waiting
+from rivven_connect.postgres.snapshot import Snapshot, TopicPast, Waiting
 from rivven_connect.postgres.standbys import absent_standby
 from rivven_connect.postgres.status import SnapshotProgress, SourceStatus
 from rivven_connect.postgres.stopped_tables import MISSED, StoppedTables, blocks_only
@@ -207,6 +208,14 @@ class Capture:
         repaired = {name for name, table in tables.items() if table.complete and not table.stale}
         self._stopped.show(found.stopped, found.topics.keys() - repaired)
 
+    def _show_doubts(self) -> None:
+        doubts = self._followed.doubts(self._reading)
+        for name, lines in doubts.items():
+            for line in lines:
+                if line not in self._status.doubts.get(name, ()):
+                    _log.warning(line)
+        self._status.doubts = doubts
+
     def prepare(self, primary: Primary) -> None:
         """Creates the missing topics, publication and slot, and takes the snapshots that are due."""
         self._resume(primary)
@@ -240,6 +249,7 @@ class Capture:
         if is_first_run:
             position.lsn = self._make_slot()
         self._enable_failover()
+        self._reading = reading = self._with_topics(reading)
         for table in reading.found.tables:
             if self._settings.snapshot == "never" and table.name not in position.tables:
                 position.tables[table.name] = followed.begin(table, reading, 0, complete=True)
@@ -336,11 +346,18 @@ class Capture:
     def _check_slot(self) -> int:
         return check_slot(self._slot, self._catalog.slot(self._slot), self._position.lsn)
 
+    def _with_topics(self, reading: CatalogReading) -> CatalogReading:
+        """Adds the states of the topics. Raises ClientFailed for a deleted one, which the next run makes."""
+        topics = reading.found.topics
+        states = self._outbox.topic_states.read(topics.values())
+        return reading._replace(topics={name: states[topic] for name, topic in topics.items()})
+
     def _apply_catalog(self, reading: CatalogReading) -> None:
         self._followed.compare(reading)
         self._reading, self._catalog_read_at, self._status.end_lsn = reading, monotonic(), reading.lsn
         self._tables = {table.oid: table for table in reading.found.tables}
         self._show_stopped()
+        self._show_doubts()
 
     def _refresh_catalog(self) -> None:
         if self._in_snapshot:  # The query could block behind an ALTER TABLE that waits for our snapshot.
@@ -355,6 +372,11 @@ class Capture:
             or {table.oid for table in reading.found.tables} != self._tables.keys()
         ):
             raise NewRunNeeded
+        reading = self._with_topics(reading)
+        for name, topic in reading.topics.items():
+            known = self._reading.topics[name]
+            if (topic.id, topic.partitions) != (known.id, known.partitions):
+                raise NewRunNeeded  # The producer may still write as to the topic that it knows.
         self._warn(reading)
         self._note_absent_standby()
         self._apply_catalog(reading)
@@ -388,6 +410,7 @@ class Capture:
                         self._copy(snapshot, table, self._status.snapshot)
         self._in_snapshot = False
         self._show_stopped()
+        self._show_doubts()
 
     @contextmanager
     def _keep_stream_alive(self, snapshot: Snapshot, streaming: bool) -> Iterator[None]:
@@ -445,17 +468,10 @@ class Capture:
 
         if name in position.suspects:
             snapshot.dry_run_suspects(table, writer, position.suspects.pop(name))
-        # Before a first snapshot, a topic whose name was chosen by hand may hold another source's rows.
-        by_default = self._settings.topic_prefix is None and not matches(self._settings.topics, name)
         new.stale = "its lost keys are being deleted"  # A chunked snapshot may commit this state.
-        try:
-            if old.stale if old else by_default:
-                snapshot.sweep(table, writer, sent)
-        except NotAllowed:
-            line = f"a snapshot of {name} deletes the keys that the table has lost; let the runner consume "
-            if old or outbox.open_s:
-                raise SourceStopped(line + writer.topics.rows) from None
-            _log.warning(f"{line}{writer.topics.rows}, and give the table a new label in `resnapshot`")
+        if old is None or old.stale:
+            new.flaws |= self._sweep(snapshot, table, writer, self._followed.past_of(table, new), sent)
+        new.snapshot_offsets = {number: end for number, end in self._reading.topics[name].ends.items() if end}
         new.stale = ""
         snapshot.copy(table, writer, progress, sent)
         # A restarted chunked first snapshot keeps its original LSN, so that rows which it has sent, and which
@@ -464,6 +480,28 @@ class Capture:
         position.tables[name].complete = True
         self._writers.pop(table.oid, None)
         self._commit()
+
+    def _sweep(
+        self,
+        snapshot: Snapshot,
+        table: SourceTable,
+        writer: TableWriter,
+        past: TopicPast,
+        sent: Callable[[], None],
+    ) -> dict[str, str]:
+        """Deletes the keys that a table has lost, and returns the flaws that remain."""
+        topic = writer.topics.rows
+        if past.is_first and self._reading.topics[table.name].is_unused:
+            return {}
+        if past.is_replaced:
+            _log.warning(
+                f"{topic} is a new topic, so sinks of the old one may keep rows that {table.name} has lost"
+            )
+        flaws = snapshot.sweep(table, writer, past, sent)
+        # Ask only now, because records may have expired while they were read.
+        if self._outbox.topic_states.read([topic])[topic].has_lost_records(past.offsets):
+            flaws[Flaw.FORGOTTEN] = ""
+        return flaws
 
     def _check_fits(self, table: SourceTable) -> None:
         limit_s = self._settings.transaction_timeout_secs
@@ -524,6 +562,7 @@ class Capture:
         self._due = None
         self._followed.forget_departed(reading.found)
         self._followed.find_gaps(reading)
+        self._show_doubts()
         if any(self._position.tables[name].stale for name in reading.found.topics):
             self._commit()
             self._refresh_catalog()

@@ -652,6 +652,14 @@ class Database:
         rows = f"{table.sql} where tableoid = {leaf} and {bounds} and ({older})"
         return bool(self.ask(f"select 1 from {rows} limit 1"))  # noqa: S608 - quoted names and numbers
 
+    def has_rows(self, table: SourceTable) -> bool:
+        return bool(self.ask(f"select 1 from {table.sql} limit 1"))  # noqa: S608 - a quoted name
+
+    def has_default(self, table: SourceTable, columns: list[str]) -> bool:
+        """Whether one of these columns has a default, or had one when it was added."""
+        found = "select 1 from pg_attribute where attrelid = any(%s::oid[]) and attname::text = any(%s) "
+        return bool(self.ask(found + "and (atthasdef or atthasmissing)", [table.oid, *table.leaves], columns))
+
     def estimated_rows(self, table: SourceTable) -> int | None:
         statement = "select sum(reltuples)::int8 from pg_class where oid = any(%s::oid[]) and reltuples > 0"
         estimate: int | None = self.ask(statement, list(table.leaves))[0][0]

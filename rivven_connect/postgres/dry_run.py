@@ -15,19 +15,22 @@ from confluent_kafka.admin import OffsetSpec
 from rivven_client.admin.topics import create_topic, offsets_at, partition_numbers
 from rivven_client.administration import Admin
 from rivven_client.connection import Connection
-from rivven_client.failures import ClientFailed, FailureKind, from_kafka_error
+from rivven_client.failures import ClientFailed, FailureKind
+from rivven_client.tables.range_reader import UNMASKED_READER
 from rivven_connect.config import SourceEntry
 from rivven_connect.masking import Masking, Unwritable
 from rivven_connect.postgres.checks import Findings, check_database
 from rivven_connect.postgres.database import START_OVER, Database
+from rivven_connect.postgres.doubts import doubt_of_future_topic, doubts_of_records, doubts_of_settings
 from rivven_connect.postgres.hosts import primary_of
 from rivven_connect.postgres.names import matches
-from rivven_connect.postgres.outbox import SourcePosition
+from rivven_connect.postgres.outbox import SourcePosition, denied_read
 from rivven_connect.postgres.settings import PostgresSettings, SourceStopped
 from rivven_connect.postgres.source import describe_outage
 from rivven_connect.postgres.standbys import absent_standby, failover_faults, has_standbys
 from rivven_connect.postgres.tables import FollowedTables
 from rivven_connect.postgres.timeline import check_end, check_origin, check_slot, origin_of
+from rivven_connect.postgres.topic_states import TopicStates
 
 Result = tuple[Literal["ok", "warning", "failed"], str]
 
@@ -78,6 +81,7 @@ def _run_checks(name: str, source: SourceEntry, admin: Admin | None) -> Iterator
         if not failed:
             topic = f"connect.{name}.position"
             stored = check_origin(_position(admin.connection, topic), origin, topic)
+            yield from (("warning", line) for line in _doubts(admin.connection, found, stored))
             if stored.lsn:
                 if not found.has_publication:
                     raise SourceStopped(f"the publication {publication} is gone; {START_OVER}")
@@ -143,6 +147,20 @@ def _check_broker(name: str, settings: PostgresSettings, found: Findings, admin:
         yield "ok", "the runner's user may write the source's topics and transactions"
 
 
+def _doubts(connection: Connection, found: Findings, stored: SourcePosition) -> Iterator[str]:
+    states = TopicStates(connection).read(
+        [each for each in found.topics.values() if _exists(connection, each)]
+    )
+    for table, topic in found.topics.items():
+        if (state := states.get(topic)) is None:
+            yield doubt_of_future_topic(table, topic)
+            continue
+        followed = stored.tables.get(table)
+        if followed and (followed.fingerprint is None or followed.fingerprint.topic_id == state.id):
+            yield from doubts_of_records(table, state, followed.snapshot_offsets, followed.flaws)
+        yield from doubts_of_settings(table, state)
+
+
 def _exists(connection: Connection, topic: str) -> bool:
     try:
         partition_numbers(connection, topic)
@@ -170,7 +188,7 @@ def _position(connection: Connection, topic: str) -> SourcePosition | None:
 def _last_position(connection: Connection, topic: str, start: int) -> bytes | None:
     settings = {"group.id": topic.removesuffix(".position"), "enable.auto.commit": False}
     settings |= {"isolation.level": "read_committed", "auto.offset.reset": "earliest"}
-    settings |= {"enable.partition.eof": True, "fetch.wait.max.ms": 50}
+    settings |= {"enable.partition.eof": True, "fetch.wait.max.ms": 50, "client.id": UNMASKED_READER}
     stored = None
     with closing(connection.consumer(settings)) as consumer:
         consumer.assign([TopicPartition(topic, 0, start)])
@@ -183,5 +201,5 @@ def _last_position(connection: Connection, topic: str, start: int) -> bytes | No
             elif error.name() == "_PARTITION_EOF":
                 return stored
             elif error.name() == "TOPIC_AUTHORIZATION_FAILED":
-                raise from_kafka_error(error, f"reading {topic}")
+                raise denied_read(connection, topic, error)
     raise ClientFailed(f"{topic} cannot be read in {connection.timeout_s:g} s", FailureKind.TIMEOUT)

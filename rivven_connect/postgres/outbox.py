@@ -10,7 +10,7 @@ raises that failure before anything is committed.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from concurrent.futures import Future
 from contextlib import closing, suppress
 from functools import partial
@@ -32,9 +32,13 @@ from rivven_client.admin.topics import (
 from rivven_client.connection import Connection
 from rivven_client.failure_codes import FailureCode
 from rivven_client.failures import ClientFailed, FailureKind, Unavailable, from_kafka_error
+from rivven_client.tables.range_reader import UNMASKED_READER
 from rivven_connect.postgres.database import START_OVER
+from rivven_connect.postgres.doubts import UNMASK
 from rivven_connect.postgres.envelope import Change
+from rivven_connect.postgres.fingerprint import Fingerprint
 from rivven_connect.postgres.settings import SourceStopped
+from rivven_connect.postgres.topic_states import TopicStates
 
 PATIENCE_S = 30
 """If the broker does not answer for this long, the source restarts from its stored position."""
@@ -69,7 +73,7 @@ class FollowedTable(msgspec.Struct):
     membership: str = ""
     """The fingerprint of the table's place in the publication, from `Database.membership`."""
     constraint: int = 0
-    """The OID of the primary key."""
+    """The OID of the primary key. It is compared only if there is no `fingerprint`, as 0.7.0 does."""
     leaves: dict[int, tuple[int, list[int]]] | None = None
     """The table's partitions, or the table itself, by OID: each with its data file and the transactions that
     attached it.
@@ -94,6 +98,12 @@ class FollowedTable(msgspec.Struct):
     types: dict[int, tuple[int, str]] = {}
     """A fingerprint of each enum or composite type that the table uses: the highest OID of its labels, and
     a hash of the labels up to that OID."""
+    fingerprint: Fingerprint | None = None
+    """What has shaped the topic's records since the last snapshot. Positions of 0.7.0 have none."""
+    snapshot_offsets: dict[int, int] = {}
+    """For each partition, an offset from which on the topic has the last snapshot. 0 is left out."""
+    flaws: dict[str, str] = {}
+    """Why the topic may differ from the table: each `Flaw`, with the detail for its line."""
 
 
 class SourcePosition(msgspec.Struct):
@@ -148,6 +158,10 @@ class RowsRefused(SourceStopped):
         self.marks = [mark for mark in dict.fromkeys(marks) if mark][:_SUSPECTS_MAX]
 
 
+class ReadsMasked(SourceStopped):
+    """A mask of the broker hides from the source what it has written itself."""
+
+
 class StopRequested(Exception):
     """The runner is shutting down, so the source must stop."""
 
@@ -158,6 +172,7 @@ class Outbox:
     def __init__(self, name: str, connection: Connection, timeout_s: int, stop: Event) -> None:
         self._connection, self._stop = connection, stop
         self._id, self.topic = f"connect.{name}", f"connect.{name}.position"
+        self.topic_states = TopicStates(connection)
         self._failure: tuple[KafkaError, str] | None = None
         self._refused: list[str] = []
         self._limits: dict[str, int] = {}
@@ -214,12 +229,8 @@ class Outbox:
 
     def may_write(self, topic: str) -> bool:
         """Asks the broker, because a denied write fails the whole transaction without naming its topic."""
-
-        def ask(admin: AdminClient) -> Future[TopicDescription]:
-            return admin.describe_topics(select_topic(topic), include_authorized_operations=True)[topic]
-
         try:
-            allowed = self._connection.read(ask, topic).authorized_operations
+            allowed = _allowed_operations(self._connection, topic)
         except ClientFailed as failure:
             if failure.kind not in (FailureKind.DENIED, FailureKind.NOT_FOUND):
                 raise
@@ -261,6 +272,7 @@ class Outbox:
     def _consumer(self, *, ends: bool = False) -> Consumer:
         settings = {
             "group.id": self._id,  # librdkafka demands one; nothing is committed.
+            "client.id": UNMASKED_READER,  # Masked records would give false keys, and no position.
             "enable.auto.commit": False,
             "isolation.level": "read_committed",
             "auto.offset.reset": "earliest",
@@ -280,7 +292,12 @@ class Outbox:
                     continue
                 if (error := message.error()) is not None:
                     if error.name() == "TOPIC_AUTHORIZATION_FAILED":
-                        raise from_kafka_error(error, f"reading {self.topic}")
+                        raise denied_read(self._connection, self.topic, error)
+                elif message.offset() == end and message.key() != b"start":
+                    raise SourceStopped(
+                        f"a mask on write changes the records of {self.topic}, so the source cannot store "
+                        "its position; take the topic out of that rule, after deleting it if that is refused"
+                    )
                 elif (message.offset() or 0) >= end:
                     return stored
                 else:
@@ -304,7 +321,7 @@ class Outbox:
                         yield message.key(), message.value(), number
                         heard = monotonic()
                     elif error.name() == "TOPIC_AUTHORIZATION_FAILED":
-                        raise from_kafka_error(error, f"reading {topic}")
+                        raise denied_read(self._connection, topic, error)
                     elif error.name() == "_PARTITION_EOF" and (message.offset() or 0) >= ends.get(number, 0):
                         ends.pop(number, None)
 
@@ -416,6 +433,21 @@ class Outbox:
             raise refusal
         if monotonic() - heard > PATIENCE_S:
             raise Unavailable(f"the broker gave no answer in {PATIENCE_S} s", FailureKind.UNREACHABLE)
+
+
+def denied_read(connection: Connection, topic: str, error: KafkaError) -> Exception:
+    """Returns why an unmasked read was denied. The error is the same for a mask and a missing right."""
+    allowed = _allowed_operations(connection, topic)
+    if allowed is not None and AclOperation.READ in allowed:
+        return ReadsMasked(f"the runner reads {topic} masked, and so not as the source wrote it; {UNMASK}")
+    return from_kafka_error(error, f"reading {topic}")
+
+
+def _allowed_operations(connection: Connection, topic: str) -> Sequence[object] | None:
+    def ask(admin: AdminClient) -> Future[TopicDescription]:
+        return admin.describe_topics(select_topic(topic), include_authorized_operations=True)[topic]
+
+    return connection.read(ask, topic).authorized_operations
 
 
 def _size(record: Change) -> int:

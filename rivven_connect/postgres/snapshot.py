@@ -6,31 +6,56 @@ either in the snapshot or streamed after it, and never both. `Snapshot.begin` ma
 For each table, `sweep` first writes deletes for the keys that the topic has and the table has lost, and
 `copy` then writes every row. Nothing is committed here: `capture` commits, together with the source's
 position.
+
+The topic is the source's only memory of old keys. Where that memory is incomplete, or a key cannot be written
+as it is stored, the sweep invents no deletion: it reports a flaw (`doubts`), or stops the table.
 """
 
 from __future__ import annotations
 
 import sqlite3
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Sequence
 from concurrent.futures import ThreadPoolExecutor, wait
 from contextlib import closing
 from threading import Event
 from time import time_ns
-from typing import Any, TypeVar
+from typing import Any, NamedTuple, TypeVar
 
 import orjson
 
 from rivven.telemetry.logs import get_logger
+from rivven_client.failures import NotAllowed
 from rivven_connect.postgres.database import Database, SourceTable
-from rivven_connect.postgres.outbox import Outbox, StopRequested
-from rivven_connect.postgres.settings import PostgresSettings
+from rivven_connect.postgres.doubts import NEW_LABEL, NEW_TOPIC, Flaw
+from rivven_connect.postgres.outbox import Outbox, ReadsMasked, StopRequested
+from rivven_connect.postgres.settings import PostgresSettings, SourceStopped
 from rivven_connect.postgres.status import SnapshotProgress, SourceStatus
 from rivven_connect.postgres.stream import StreamEnded
 from rivven_connect.postgres.writer import TableWriter
 
 Result = TypeVar("Result")
 
+_IS_TOKEN = f"cast(key as text) glob '{26 * '[A-Z2-7]'}'"
+"""Matches a key that the broker has replaced. The source's own keys are JSON objects."""
+
 _log = get_logger("rivven.connect")
+
+
+class TopicPast(NamedTuple):
+    """What a sweep needs to know of the records that a table's topic already has."""
+
+    is_first: bool
+    """Whether the position does not know the table, as after starting over."""
+    is_own: bool
+    """Whether the topic has its default name, so that no other source writes to it."""
+    is_replaced: bool
+    """Whether the last snapshot went to an earlier topic of this name."""
+    has_same_keys: bool
+    """False if a row's key is known to be stored otherwise than before."""
+    tokens: str | None
+    """What the broker does to keys now, as in `TopicMasks`."""
+    offsets: dict[int, int]
+    """From these offsets on, the topic must have all its records to know every key that a sink has."""
 
 
 class Waiting:
@@ -117,46 +142,59 @@ class Snapshot:
 
         self._reader.read(table, check)
 
-    def sweep(self, table: SourceTable, writer: TableWriter, sent: Callable[[], None]) -> None:
+    def sweep(
+        self, table: SourceTable, writer: TableWriter, past: TopicPast, sent: Callable[[], None]
+    ) -> dict[str, str]:
         """Writes deletes for the keys that are in the topic but no longer in the table.
 
-        The deletes precede the snapshot's rows, so a row whose key a data rule has changed is not lost.
+        Returns the flaws that remain. Raises SourceStopped if the old keys can no longer be written. The
+        deletes precede the snapshot's rows, so a row whose key a data rule has changed is not lost.
         """
         envelope, topic = writer.envelope, writer.topics.rows
         # SQLite keeps the keys in a temporary file without a name, so that memory stays bounded.
         with closing(sqlite3.connect("")) as keys:
-            keys.execute("create table live (key blob, part int, primary key (key, part)) without rowid")
-            if self._load_keys(topic, keys) and not self._settings.skip_truncates:
-                truncation = envelope.records("t", None, None, *self._origin)
-            else:
-                truncation = []
+            try:
+                self._load_keys(topic, past, keys)
+            except (NotAllowed, ReadsMasked) as denial:
+                return _unread(table.name, topic, past, denial)
+            has_tokens = _check_tokens(table.name, topic, past, keys)
 
             def keep(_: str, row: list[Any]) -> None:
                 self._check_stop()
                 keys.execute("delete from live where key = ?", (envelope.key_if_any(row),))
 
-            if table.key and keys.execute("select 1 from live limit 1").fetchone():
+            if table.key and not has_tokens and _has_any(keys, "key <> x''"):
                 self._reader.read(table, keep, only_key=True)
-            if truncation:
-                self._outbox.send(topic, truncation)
-            stale: Iterator[tuple[bytes, int]] = keys.execute("select key, part from live")
-            for key, partition in stale:
+            if _has_any(keys, "ours and key = x''") and not self._settings.skip_truncates:
+                self._outbox.send(topic, envelope.records("t", None, None, *self._origin))
+            if has_tokens:  # A deletion would be stored under the token of a token.
+                return {} if past.is_replaced else {Flaw.TOKENS: ""}
+            for key, partition in keys.execute("select key, part from live where ours and key <> x''"):
                 self._outbox.send(topic, envelope.deletion_of(key, *self._origin), partition=partition)
                 sent()
+            if _has_any(keys, "not ours"):
+                return {Flaw.SHARED: NEW_LABEL if past.is_first else NEW_TOPIC}
+        return {}
 
-    def _load_keys(self, topic: str, keys: sqlite3.Connection) -> bool:
-        """Loads the topic's live keys. Returns whether it has keyless rows, which only a truncate removes."""
-        ours, keyless = b'"db":' + orjson.dumps(self._settings.database), False
+    def _load_keys(self, topic: str, past: TopicPast, keys: sqlite3.Connection) -> None:
+        """Loads the topic's live keys. The empty key stands for keyless rows, which a truncate removes."""
+        keys.execute(
+            "create table live (key blob, part int, ours int, primary key (key, part)) without rowid"
+        )
+        database = b'"db":' + orjson.dumps(self._settings.database)
         for key, value, partition in self._outbox.read(topic):
             if value is None:
                 keys.execute("delete from live where key = ? and part = ?", (key, partition))
-            elif ours not in value:
                 continue
-            elif key is None:
-                keyless = b'"transaction":null,"op":"t"' not in value
-            else:
-                keys.execute("insert or ignore into live values (?, ?)", (key, partition))
-        return keyless
+            # A topic with a chosen name may be shared. The database's name then tells the sources apart,
+            # but does not prove that this source has ever written there.
+            ours = past.is_own or (not past.is_first and database in value)
+            if key is not None:
+                keys.execute("insert or replace into live values (?, ?, ?)", (key, partition, ours))
+            elif b'"transaction":null,"op":"t"' in value:
+                keys.execute("delete from live where key = x'' and part = ?", (ours,))
+            else:  # Keyless rows have no fixed partition, so that column keeps ours apart from others.
+                keys.execute("insert or replace into live values (x'', ?, ?)", (ours, ours))
 
     def copy(
         self, table: SourceTable, writer: TableWriter, progress: SnapshotProgress, sent: Callable[[], None]
@@ -173,3 +211,34 @@ class Snapshot:
     def _check_stop(self) -> None:
         if self._stop.is_set():
             raise StopRequested
+
+
+def _has_any(keys: sqlite3.Connection, condition: str) -> bool:
+    query = f"select 1 from live where {condition} limit 1"  # noqa: S608 - constants of this module
+    return keys.execute(query).fetchone() is not None
+
+
+def _unread(table: str, topic: str, past: TopicPast, denial: Exception) -> dict[str, str]:
+    """Returns the flaw of a first snapshot that may not read its topic. A later one raises SourceStopped."""
+    is_masked = isinstance(denial, ReadsMasked)
+    remedy = str(denial) if is_masked else f"let the runner consume {topic}"
+    if past.is_first or past.is_replaced:
+        return {Flaw.UNREAD: remedy}
+    raise SourceStopped(f"a snapshot of {table} deletes the keys that the table has lost; {remedy}") from None
+
+
+def _check_tokens(table: str, topic: str, past: TopicPast, keys: sqlite3.Connection) -> bool:
+    """Returns whether the topic has keys, and the broker stores keys as tokens.
+
+    Raises SourceStopped if the snapshot's rows would then stand beside the old ones, and not replace them.
+    """
+    if past.tokens == "" or not _has_any(keys, "ours and key <> x''"):
+        return False
+    if past.tokens is None and not _has_any(keys, f"ours and {_IS_TOKEN}"):
+        return False
+    if not past.has_same_keys or _has_any(keys, f"ours and key <> x'' and not {_IS_TOKEN}"):
+        raise SourceStopped(
+            f"the old keys of {table} cannot be deleted, because a mask of the broker stores the keys of "
+            f"{topic} as other tokens; give that mask `key: clear`, or {NEW_TOPIC.format(topic=topic)}"
+        )
+    return True

@@ -37,6 +37,8 @@ class SourceStatus(Struct):
     """The commit time of the transaction that the source read last. None once it has caught up."""
     stopped_tables: dict[str, str] = {}
     """The tables that the source leaves out while the others go on, each with the reason."""
+    doubts: dict[str, list[str]] = {}
+    """Why the readers of a table's topic may not get the table, by its name: see `doubts`."""
 
     def enter(self, state: SourceState, reason: str | None = None, waits_for: str | None = None) -> None:
         self.state, self.reason, self.waits_for, self.snapshot = state, reason, waits_for, None

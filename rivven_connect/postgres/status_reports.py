@@ -12,6 +12,7 @@ import psycopg2
 from rivven_connect.postgres.database import Database, lsn_of
 from rivven_connect.postgres.settings import PostgresSettings, SourceStopped
 from rivven_connect.postgres.status import SourceStatus
+from rivven_shared.listing import first_few
 
 _TELL_S, _MEASURE_S = 0.5, 2.0
 _LAST_MEASUREMENT_S: Final = 3.0
@@ -47,6 +48,8 @@ def _send_status(status: SourceStatus, ended: Event, say: Say) -> None:
         if stopped:
             lines = [status.reason, *(f"{name} is stopped: {reason}" for name, reason in stopped.items())]
             told["reason"] = "; ".join(filter(None, lines))
+        if doubts := [line for lines in status.doubts.values() for line in lines]:
+            told["reason"] = "; ".join(filter(None, [told["reason"], first_few(doubts, 2, separator="; ")]))
         if (snapshot := status.snapshot) is not None:
             told |= {"snapshot_table": snapshot.table, "snapshot_rows": snapshot.rows}
             told |= {"snapshot_estimated_rows": snapshot.estimated_rows}

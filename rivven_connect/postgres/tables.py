@@ -1,8 +1,8 @@
 """Tracks a source's captured tables, by comparing the current catalog with the stored position.
 
 Each reading of the catalog (`CatalogReading`) is used twice. `compare` runs at once, and finds what needs no
-knowledge of the stream: a replaced table, an altered publication, key or type. `find_gaps` runs once the
-stream has reached the reading's LSN, because only then are all streamed truncations before it known.
+knowledge of the stream: a replaced table, an altered publication, type or `fingerprint`. `find_gaps` runs
+once the stream has reached the reading's LSN, because only then are all streamed truncations before it known.
 
 A table whose topic may no longer match its rows is marked *stale*, and `capture` takes a new snapshot of it.
 """
@@ -13,16 +13,23 @@ from collections.abc import Iterable, Mapping
 from contextlib import suppress
 from typing import Any, NamedTuple
 
+from msgspec.structs import replace
+from psycopg2.errors import InsufficientPrivilege
+
 from rivven.telemetry.logs import get_logger
 from rivven_connect.masking import Masking, pointer_to
 from rivven_connect.postgres.checks import Findings, check_database
 from rivven_connect.postgres.database import START_OVER, Database, Harmful, SourceTable, UserTypes
+from rivven_connect.postgres.doubts import NEW_LABEL, Flaw, doubts_of_records, doubts_of_settings
 from rivven_connect.postgres.envelope import Envelope
-from rivven_connect.postgres.names import parts_of
+from rivven_connect.postgres.fingerprint import Change, Fingerprint, columns_digest, digest, key_digest
+from rivven_connect.postgres.names import matches, parts_of
 from rivven_connect.postgres.outbox import FollowedTable, SourcePosition
 from rivven_connect.postgres.settings import PostgresSettings, SourceStopped, TableBlocked, TableStopped
+from rivven_connect.postgres.snapshot import TopicPast
 from rivven_connect.postgres.stopped_tables import MISSED
 from rivven_connect.postgres.stream import Relation
+from rivven_connect.postgres.topic_states import TopicState
 from rivven_connect.postgres.unstreamed_changes import (
     has_altered_type,
     leaves_of,
@@ -30,7 +37,7 @@ from rivven_connect.postgres.unstreamed_changes import (
     unstreamed_change,
     unused_partitions,
 )
-from rivven_connect.postgres.values import TYPES_QUERY, Column, Type, types_of
+from rivven_connect.postgres.values import TYPES_QUERY, Column, Type, form_of, types_of
 
 _REQUESTS_KEPT = 10
 
@@ -46,6 +53,8 @@ class CatalogReading(NamedTuple):
     """All transactions with lower ids had ended before the catalog was read."""
     lsn: int
     """The end of the write-ahead log just after the catalog was read."""
+    topics: Mapping[str, TopicState] = {}
+    """The state of each table's topic, by table name. It is added once the topics exist."""
 
 
 class FollowedTables:
@@ -170,6 +179,7 @@ class FollowedTables:
             followed = self._position.tables.get(table.name)
             if followed is None:
                 continue
+            masked_key = set(followed.masked.values()) & set(table.key)
             if followed.oid == table.oid:
                 self._note_columns(table, followed)
             if followed.stale and not followed.complete:  # The operator has asked for a snapshot.
@@ -192,8 +202,100 @@ class FollowedTables:
                 if never:
                     raise TableStopped(table.name, f"{reason}, so changes may be missing; {anew}")
                 self.mark_stale(table.name, reason)
-            elif not never and (followed.key, followed.constraint) != (table.key, table.constraint[0]):
-                self.mark_stale(table.name, "its key has changed")
+            topic = reading.topics[table.name]
+            now = self._fingerprint(table, topic)
+            stored = followed.fingerprint or self._first_fingerprint(table, topic, now, masked_key)
+            self._compare_fingerprints(table, topic, stored, now)
+
+    def _fingerprint(self, table: SourceTable, topic: TopicState) -> Fingerprint:
+        types = self._types(table.columns)
+        forms = {each.name: form_of(each.type_oid, each.type_modifier, types) for each in table.columns}
+        masks = [self._masking.key_tokens(name, forms[name]) for name in table.key]
+        return Fingerprint(
+            topic.id,
+            topic.partitions,
+            key_digest(table.key, table.constraint[0]),
+            digest(masks) if any(masks) else "",
+            topic.masks.tokens,
+            columns_digest({number: (name, forms[name].name) for number, name in table.names.items()}),
+        )
+
+    def _first_fingerprint(
+        self, table: SourceTable, topic: TopicState, now: Fingerprint, masked_key: set[str]
+    ) -> Fingerprint:
+        """Returns the fingerprint for a position that has none: the present one, but for what has changed.
+
+        So an upgrade takes snapshots only of the tables whose stored state shows a change.
+        """
+        followed = self._position.tables[table.name]
+        if masked_key != set(followed.masked.values()) & set(table.key):
+            now = replace(now, key_masks="unknown")
+        if self._settings.snapshot == "never":  # The other fields were not kept up to date.
+            return now
+        if followed.attributes not in ("", table.attributes):
+            self.mark_stale(table.name, "its columns were altered during the upgrade")
+        if topic.is_unused and self._catalog.has_rows(table):
+            now = replace(now, topic_id="unknown")
+        return replace(now, key=key_digest(followed.key, followed.constraint))
+
+    def _compare_fingerprints(
+        self, table: SourceTable, topic: TopicState, stored: Fingerprint, now: Fingerprint
+    ) -> None:
+        followed = self._position.tables[table.name]
+        followed.fingerprint = stored
+        if change := stored.change_to(now):
+            self._act_on(table.name, change)
+        if followed.stale:
+            return  # The snapshot needs the old fingerprint, and stores the new one.
+        if change is Change.TOPIC:
+            followed.fingerprint, followed.snapshot_offsets, followed.flaws = now, {}, {Flaw.EMPTIED: ""}
+            return
+        followed.fingerprint = stored.continued_by(now)
+        if topic.is_unused:
+            return
+        if stored.partitions != now.partitions and table.key:
+            followed.flaws[Flaw.REPARTITIONED] = ""
+        if stored.has_renamed_column(now):
+            followed.flaws[Flaw.RENAMED] = ""
+        added = [table.names[number] for number in stored.added_columns(now)]
+        if added and self._catalog.has_default(table, added):
+            followed.flaws[Flaw.DEFAULT] = ""
+
+    def _act_on(self, name: str, change: Change) -> None:
+        """Schedules the snapshot that a changed fingerprint needs. Raises TableStopped if none may be taken.
+
+        With `snapshot: never`, a table goes on after a new key or topic, which no reader can overlook.
+        """
+        if self._settings.snapshot == "never" and change not in (Change.KEY, Change.TOPIC):
+            line = f"{name} needs a new snapshot: {change.value}; with `snapshot: never`, {NEW_LABEL}"
+            raise TableStopped(name, line.replace("{table}", name))
+        self.mark_stale(name, change.value)
+
+    def past_of(self, table: SourceTable, new: FollowedTable) -> TopicPast:
+        """Describes a table's topic before the snapshot that begins the state `new`."""
+        assert new.fingerprint is not None
+        old, now = self._position.tables.get(table.name), new.fingerprint
+        stored = old.fingerprint if old else None
+        is_replaced = stored is not None and stored.topic_id != now.topic_id
+        return TopicPast(
+            is_first=old is None,
+            is_own=self._settings.topic_prefix is None and not matches(self._settings.topics, table.name),
+            is_replaced=is_replaced,
+            has_same_keys=stored is None or is_replaced or stored.has_keys_of(now),
+            tokens=now.tokens,
+            offsets=old.snapshot_offsets if old and not is_replaced else {},
+        )
+
+    def doubts(self, reading: CatalogReading) -> dict[str, list[str]]:
+        """Returns, by table, why the readers of its topic may not get the table."""
+        doubts = {}
+        for name, topic in reading.topics.items():
+            lines = doubts_of_settings(name, topic)
+            if (followed := self._position.tables.get(name)) and followed.complete and not followed.stale:
+                lines = doubts_of_records(name, topic, followed.snapshot_offsets, followed.flaws) + lines
+            if lines:
+                doubts[name] = lines
+        return doubts
 
     def compare_types(self, name: str, types: UserTypes) -> None:
         followed = self._position.tables[name]
@@ -217,8 +319,6 @@ class FollowedTables:
 
         The stream must have reached the `reading` of the catalog.
         """
-        if self._settings.snapshot == "never":
-            return  # Only a snapshot could repair a gap.
         for table in reading.found.tables:
             followed, skip = self._position.tables[table.name], self._settings.skip_truncates
             if followed.stale:
@@ -226,22 +326,23 @@ class FollowedTables:
             catalog = self._catalog
             unused = unused_partitions(catalog, table, followed, self.streamed)
             followed.unused &= unused  # A rewrite is harmless if the partition was empty before and after it.
-            if reason := unstreamed_change(catalog, table, followed, self._publication, skip_truncates=skip):
+            try:
+                reason = unstreamed_change(catalog, table, followed, self._publication, skip_truncates=skip)
+            except InsufficientPrivilege:  # `snapshot: never` needs no SELECT.
+                reason = "it may have been rewritten, or got a partition with rows"
+            if reason:
                 self.mark_stale(table.name, reason)
             followed.unused, followed.attributes = unused, table.attributes
             younger = {oid: leaf for oid, leaf in (followed.leaves or {}).items() if not leaf[0] and not skip}
             followed.leaves, followed.horizon = younger | leaves_of(table), reading.horizon
 
     def mark_late(self, name: str) -> None:
-        _log.warning(
-            f"the topic of {name} may lack the changes from before the source found or published the table; "
-            f"give {name} a new label in `resnapshot`"
-        )
+        self._position.tables[name].flaws[Flaw.LATE] = ""
 
     def mark_stale(self, name: str, reason: str) -> None:
         followed = self._position.tables[name]
         if self._settings.snapshot == "never":
-            _log.warning(f"the topic of {name} keeps records that no later one replaces: {reason}")
+            followed.flaws[Flaw.UNREPAIRED] = reason
         elif not followed.stale:
             followed.stale = reason
             _log.warning(f"the source will take a new snapshot of {name}: {reason}")
@@ -251,6 +352,7 @@ class FollowedTables:
     ) -> FollowedTable:
         """Returns the initial state for a table whose changes are streamed from `lsn` on."""
         old, label = self._position.tables.get(table.name), self._settings.request_for(table.name)
+        now = self._fingerprint(table, reading.topics[table.name])
         new = FollowedTable(
             table.oid,
             lsn,
@@ -264,7 +366,10 @@ class FollowedTables:
             attributes=table.attributes,
             types=type_fingerprints(table.types),
             requests=old.requests if old else [label] if label is not None and lsn else [],
+            fingerprint=now,
         )
+        if old and table.key and _was_repartitioned(old, now):
+            new.flaws[Flaw.REPARTITIONED] = ""
         self._note_columns(table, new)
         return new
 
@@ -299,7 +404,7 @@ class FollowedTables:
         followed = self._position.tables[table.name]
         key = _key_at_change(table, followed.key, replica_identity, columns, txid)
         if key != followed.key:
-            self.mark_stale(table.name, "its key has changed")
+            self._act_on(table.name, Change.KEY)
         if key is None and self._settings.snapshot != "never":
             return None
         followed.key = key = key or []
@@ -312,6 +417,7 @@ class FollowedTables:
             )
             for column in columns
         ]
+        self._compare_streamed_columns(table, [each for each in columns if not each.left_out])
         return self._streamed_envelope(table.name, columns, followed.known)
 
     def envelope_of_departed(self, relation: Relation, followed: FollowedTable | None) -> Envelope:
@@ -340,9 +446,26 @@ class FollowedTables:
             masking = Masking([*self._transforms, _mask_of([*map(pointer_to, strange)])])
         return self._envelope(name, columns, masking)
 
+    def _compare_streamed_columns(self, table: SourceTable, columns: list[Column]) -> None:
+        """Finds a column that was altered, and altered back before the catalog was read."""
+        followed, types = self._position.tables[table.name], self._types(columns)
+        if (stored := followed.fingerprint) is None:
+            return
+        lacks_a_column = not set(table.names.values()) <= {column.name for column in columns}
+        for column in columns:
+            if not stored.has_field(column.name):
+                if lacks_a_column:
+                    followed.flaws[Flaw.RENAMED] = ""
+            elif not stored.has_form(column.name, form_of(column.type_oid, column.type_modifier, types).name):
+                self._act_on(table.name, Change.FORM)
+
+    def _types(self, columns: list[Column]) -> dict[int, Type]:
+        rows = self._catalog.ask(TYPES_QUERY, [each.type_oid for each in columns])
+        return self.dropped_types | types_of(rows)
+
     def _envelope(self, name: str, columns: list[Column], masking: Masking) -> Envelope:
-        settings, rows = self._settings, self._catalog.ask(TYPES_QUERY, [each.type_oid for each in columns])
-        prefix, types = settings.topic_prefix or self._name, self.dropped_types | types_of(rows)
+        settings, types = self._settings, self._types(columns)
+        prefix = settings.topic_prefix or self._name
         return Envelope(prefix, settings.database, *parts_of(name), columns, types, masking)
 
 
@@ -362,6 +485,12 @@ def _key_at_change(
     if identity and replica_identity == b"i":
         return next((key for key in candidates if key and set(key) <= set(identity)), identity)
     return next((key for key in candidates if set(key) <= {column.name for column in columns}), None)
+
+
+def _was_repartitioned(old: FollowedTable, now: Fingerprint) -> bool:
+    if old.fingerprint is None or old.fingerprint.topic_id != now.topic_id:
+        return False
+    return Flaw.REPARTITIONED in old.flaws or old.fingerprint.partitions != now.partitions
 
 
 def _names(tables: Iterable[SourceTable]) -> list[str]:

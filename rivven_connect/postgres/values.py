@@ -82,6 +82,8 @@ class Type(NamedTuple):
 class ValueForm(NamedTuple):
     """How the values of one PostgreSQL type are converted to JSON."""
 
+    name: str
+    """The same for types whose values are written alike. Fingerprints store it, so never change it."""
     convert: Convert
     zero: Any
     """The substitute for a masked value, or for a missing value of a NOT NULL column."""
@@ -105,22 +107,25 @@ def form_of(oid: int, modifier: int, types: Mapping[int, Type]) -> ValueForm:
         unchanged = _UNCHANGED_ARRAYS.get(types.get(found.item, Type()).name)
         unchanged = unchanged or (item.unchanged and [item.unchanged])
         convert = partial(array, item.convert, found.delimiter)
-        return ValueForm(convert, [], "other", unchanged, item, found.delimiter)
+        return ValueForm(f"{item.name}[]", convert, [], "other", unchanged, item, found.delimiter)
     return _with_modifier(found.name, modifier) or _FORMS.get(found.name, _TEXT)
 
 
 def _with_modifier(name: str, modifier: int) -> ValueForm | None:
     """Returns the form of a type whose declared precision, scale or length affects its JSON, else None."""
     if name == "numeric" and modifier >= 0:
-        return ValueForm(_fixed_decimal, "AA==", "number")
+        return ValueForm(f"decimal({(modifier - 4) & 0xFFFF})", _fixed_decimal, "AA==", "number")
     if name in ("bit", "varbit") and modifier == 1:
-        return ValueForm("1".__eq__, False)
+        return ValueForm("boolean", "1".__eq__, False)
     if name == "time" and 0 <= modifier <= 3:
-        return ValueForm(lambda text: _time(text) // 1000, 0)
+        return ValueForm("time in ms", lambda text: _time(text) // 1000, 0)
     if name == "timestamp" and 0 <= modifier <= 3:
-        return ValueForm(lambda text: _ENDLESS_MILLISECONDS.get(text) or _timestamp(text) // 1000, 0)
+        return ValueForm(
+            "timestamp in ms", lambda text: _ENDLESS_MILLISECONDS.get(text) or _timestamp(text) // 1000, 0
+        )
     if name == "timestamptz":
-        return ValueForm(partial(_zoned_timestamp, 6 if modifier < 0 else modifier), "1970-01-01T00:00:00Z")
+        digits = 6 if modifier < 0 else modifier
+        return ValueForm(f"instant({digits})", partial(_zoned_timestamp, digits), "1970-01-01T00:00:00Z")
     return None
 
 
@@ -266,23 +271,25 @@ _UNCHANGED_ARRAYS: Final[dict[str, list[Any]]] = {
     "uuid": ["b68a35a7-17ad-35b3-af2a-ae46edb4545a"],
 }
 
-_TEXT: Final = ValueForm(str, "", "text", PLACEHOLDER)
+_TEXT: Final = ValueForm("text", str, "", "text", PLACEHOLDER)
 _FORMS: Final = {
-    **dict.fromkeys(("int2", "int4", "int8", "oid"), ValueForm(int, 0, "number")),
-    **dict.fromkeys(("float4", "float8"), ValueForm(_float, 0.0, "number")),
-    **dict.fromkeys(("bit", "varbit"), ValueForm(_bits, "")),
-    **dict.fromkeys(("json", "jsonb"), ValueForm(str, "", "document", PLACEHOLDER)),
-    "hstore": ValueForm(_hstore, "{}", "document", orjson.dumps({PLACEHOLDER: PLACEHOLDER}).decode()),
-    "numeric": ValueForm(_variable_decimal, _variable_decimal("0"), "number"),
-    "money": ValueForm(lambda text: _encode_unscaled_decimal(re.sub("[$,.]", "", text)), "AA=="),
-    "bool": ValueForm("t".__eq__, False),
-    "bytea": ValueForm(
-        lambda text: _base64(bytes.fromhex(text[2:])), "", "other", _base64(PLACEHOLDER.encode())
+    **dict.fromkeys(("int2", "int4", "int8", "oid"), ValueForm("integer", int, 0, "number")),
+    **dict.fromkeys(("float4", "float8"), ValueForm("float", _float, 0.0, "number")),
+    **dict.fromkeys(("bit", "varbit"), ValueForm("bits", _bits, "")),
+    **dict.fromkeys(("json", "jsonb"), ValueForm("document", str, "", "document", PLACEHOLDER)),
+    "hstore": ValueForm(
+        "hstore", _hstore, "{}", "document", orjson.dumps({PLACEHOLDER: PLACEHOLDER}).decode()
     ),
-    "date": ValueForm(_date, 0),
-    "time": ValueForm(_time, 0),
-    "timetz": ValueForm(_zoned_time, "00:00:00Z"),
-    "timestamp": ValueForm(_timestamp, 0),
-    "interval": ValueForm(_interval, 0),
-    "point": ValueForm(_point, _point("(0,0)")),
+    "numeric": ValueForm("decimal", _variable_decimal, _variable_decimal("0"), "number"),
+    "money": ValueForm("money", lambda text: _encode_unscaled_decimal(re.sub("[$,.]", "", text)), "AA=="),
+    "bool": ValueForm("boolean", "t".__eq__, False),
+    "bytea": ValueForm(
+        "bytes", lambda text: _base64(bytes.fromhex(text[2:])), "", "other", _base64(PLACEHOLDER.encode())
+    ),
+    "date": ValueForm("date", _date, 0),
+    "time": ValueForm("time in us", _time, 0),
+    "timetz": ValueForm("zoned time", _zoned_time, "00:00:00Z"),
+    "timestamp": ValueForm("timestamp in us", _timestamp, 0),
+    "interval": ValueForm("interval", _interval, 0),
+    "point": ValueForm("point", _point, _point("(0,0)")),
 }

@@ -118,7 +118,7 @@ def test_connect_check_reports_problems_and_changes_nothing(shop, broker, tmp_pa
         topics = admin.topics()
         said = check(runner_of(shop, tmp_path, "orders"), 0)
         assert f"goes to the topic {shop.name}.public.orders" in said and "will create the slot" in said
-        assert "warning" not in said
+        assert said.count("warning") == 1 and "by default expires after a week" in said
         assert "REPLICA IDENTITY FULL" in check(runner_of(shop, tmp_path, "keyless"), 1)
         rights = {f"topic:{shop.name}.*": ["create", "produce"], "topic:connect.*": ["consume"]}
         said = check(runner_of(shop, tmp_path, "orders", account=user_with(admin, "weak", rights)), 1)
@@ -159,7 +159,8 @@ def test_source_connector_status_reports_need_the_connectors_rights_and_are_boun
 def test_tenants_source_connector_is_checked_and_shown_only_in_its_namespace(shop, broker, tmp_path):
     acme = make_tenant(broker, "acme", ("prod", "test"))
     runner = runner_of(shop, tmp_path, "orders", account=acme.account())
-    assert "warning" not in check(runner, 0)
+    said = check(runner, 0)
+    assert said.count("warning") == 1 and "by default expires after a week" in said
     assert "the pins are" in check(transform_runner(broker, tmp_path / "pins", account=acme.account()), 0)
     with runner, acme.admin() as prod, acme.admin("test") as other, admin_of(broker) as root:
         runner.until(lambda: [row["state"] for row in prod.sources()] == ["streaming"])

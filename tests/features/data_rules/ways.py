@@ -120,6 +120,7 @@ NO_WAYS = {
     " rivven.audit.topic_sink, rivven.shards.index_writer, rivven.shards.journal, rivven.shards.loader,"
     " rivven.shards.leader_term",
     "It reads only a source's position, and writes nothing.": "rivven_connect.postgres.dry_run",
+    "It reads only a topic's id, offsets, settings and masks.": "rivven_connect.postgres.topic_states",
     "It gives only the names of fields that its caller can read.": "GET /console/api/topics/{topic}/rules",
     "It gives only the partitions of a key that its caller can read.": "rivven.http.console.key_partition",
     "It gives only the schema ids that records name.": "rivven.features.bridges.schema_samples",
