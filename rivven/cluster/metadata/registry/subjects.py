@@ -68,6 +68,9 @@ REVISION_MOVED = 40901
 then retries.
 """
 
+_FOLLOWED_IDS_END = 2**30
+"""The other contexts skip only the single ids of a context that has reached this one."""
+
 _DIGEST_LENGTH = 64
 _CONTEXT_LENGTH = 512
 
@@ -156,8 +159,7 @@ class Subjects(SubjectIndex):
     def _assign_id(self, schema: StoredSchema) -> StoredSchema:
         """Returns the schema with its id: the imported one, that of an identical schema, or the next free.
 
-        A record names no context, so a new id lies above all that any context has given out, imported or
-        reserved. The events carry the id, so nodes of every version apply them alike.
+        The events carry the id, so nodes of every version apply them alike.
         """
         context = schema.context
         if schema.id >= 0:
@@ -167,12 +169,25 @@ class Subjects(SubjectIndex):
         elif same := self.with_digest(context, schema.digest):
             return same[0]
         else:
-            schema = replace(schema, id=max(self.last_ids.values(), default=0) + 1)
+            schema = replace(schema, id=self._next_id(context))
         if schema.id > NUMBER_MAX:
-            raise RegistryRefusal(42207, "The schema ids of this registry are used up")
+            raise RegistryRefusal(42207, "The schema ids of this context are used up")
         if any(other.digest != schema.digest for other in self.with_guid(schema.guid.bytes)):
             raise RegistryRefusal(42207, f"Another schema has the GUID {schema.guid}")
         return schema
+
+    def _next_id(self, context: str) -> int:
+        """A record names no context, so a new id lies above all that any context has had or reserved.
+
+        Only a context with very high ids is not followed, or one import could use up the ids of all.
+        """
+        followed = [last for last in self.last_ids.values() if last < _FOLLOWED_IDS_END]
+        schema_id = max([self.last_ids.get(context, 0), *followed]) + 1
+        if len(followed) < len(self.last_ids):
+            retired = {each for _, each in self.retired}
+            while schema_id in retired or self.with_id(schema_id):
+                schema_id += 1
+        return schema_id
 
     def copied(self, command: CopySchemas) -> tuple[Any, ...]:
         """Returns the events that add the schema versions and ids which a bridge has copied from its source,

@@ -14,6 +14,7 @@ from rivven.cluster.metadata.nodes import Node, NodeChanged
 from rivven.cluster.metadata.registry import index
 from rivven.cluster.metadata.registry.records import (
     ConfigureSubject,
+    CopySchemas,
     DeleteVersions,
     RegisterSchema,
     SchemaReference,
@@ -50,6 +51,34 @@ def test_schema_checked_against_an_outdated_registry_state_is_refused(machine):
         late = registration(subjects, "s", "late")
         assert run(machine, change)[0] == 0
         assert run(machine, late)[0] == REVISION_MOVED
+
+
+@pytest.mark.parametrize("highest", [2**31 - 1, 2**31 - 2, 2**30])
+def test_context_with_very_high_ids_leaves_the_others_theirs_and_shares_none(machine, highest):
+    subjects = machine.image.of(Subjects)
+
+    def register(subject):
+        code, made = run(machine, registration(subjects, subject, subject))
+        assert code == 0
+        return made.id
+
+    assert [register(subject) for subject in ("a", ":.full:b", ":.full:c")] == [1, 2, 3]
+    for permanent in (False, True):
+        assert run(machine, DeleteVersions(":.full:c", None, permanent))[0] == 0
+    assert run(machine, CopySchemas(highest_ids=((".full", highest),)))[0] == 0
+    assert [register(subject) for subject in ("d", ":.new:e", "f")] == [4, 5, 6]
+    code, made = run(machine, registration(subjects, ":.full:g", "g"))
+    assert code == 42207 if highest == 2**31 - 1 else made.id == highest + 1
+
+
+def test_contexts_with_very_high_ids_skip_each_others_also_deleted_ones(machine):
+    subjects = machine.image.of(Subjects)
+    assert run(machine, CopySchemas(highest_ids=((".a", 2**30), (".b", 2**30))))[0] == 0
+    for subject in (":.a:kept", ":.a:gone"):
+        assert run(machine, registration(subjects, subject, subject))[0] == 0
+    for permanent in (False, True):
+        assert run(machine, DeleteVersions(":.a:gone", None, permanent))[0] == 0
+    assert run(machine, registration(subjects, ":.b:new", "new"))[1].id == 2**30 + 3
 
 
 def test_schema_histories_survive_forwarding_and_snapshots_and_reuse_no_id(machine, monkeypatch):
