@@ -1386,6 +1386,7 @@ class RulesInForce(TypedDict):
     revision: int
     rules: list[RuleDocument]
     configured: NotRequired[list[str]]
+    hidden_subjects: NotRequired[bool]
 
 
 class RulesTried(TypedDict):

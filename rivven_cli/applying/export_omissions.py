@@ -177,7 +177,7 @@ STORED: Mapping[str, StoredKind] = {
             Omission("settings of masked subjects", mask_omissions.find_settings_without_versions),
             Omission("data_governance of the configuration file", mask_omissions.find_configured_rules),
             Omission("secrets of tokens", mask_omissions.find_token_secret),
-            Omission("policies that forbid", mask_omissions.find_forbidding_policies, "root"),
+            Omission("policies that forbid", mask_omissions.find_forbidding_policies),
         ),
     ),
     "Subjects": StoredKind(("schemas",), (Omission("settings of the registry", _find_registry_settings),)),

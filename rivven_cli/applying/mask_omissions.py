@@ -8,11 +8,15 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Mapping
 from contextlib import contextmanager
+from typing import TYPE_CHECKING
 
 from rivven.cluster.metadata.registry.records import in_context, split_subject, topic_of_subject
 from rivven_cli.applying.resources import ApplySite, Members
 from rivven_client.admin import rest
 from rivven_client.failures import ClientFailed, FailureKind, WrongArgument
+
+if TYPE_CHECKING:
+    from rivven_shared.admin_answers import RulesInForce
 
 Exported = Mapping[str, list[Members]]
 
@@ -62,21 +66,30 @@ def find_masks_without_schemas(_: ApplySite, exported: Exported) -> Iterator[str
 
 
 def find_hidden_subjects(site: ApplySite, exported: Exported) -> Iterator[str]:
-    """The registry lists only the subjects of topics that the caller may describe, and hides the others."""
-    if not _has_masks(exported):
+    """The registry lists only the subjects of topics that the caller may describe.
+
+    Only the broker knows whether there are others. The names come from the rules, which the caller may read.
+    """
+    if not _has_masks(exported) or not _ask_about_rules(site, "hidden_subjects").get("hidden_subjects"):
         return
-    names = {"*"}  # A record type's subject may have any name.
+    yield "subjects that you may not describe, although masks may need them; export as an administrator"
+    names = set[str]()
     for mask in _masks(exported):
         names.update(mask["topics"], map(topic_of_subject, _listed_subjects(mask)))
-    for acl in exported.get("acls", ()):
-        kind, _, name = acl["resource"].partition(":")
-        if (kind, acl["permission"]) == ("topic", "deny"):
-            names.add(name)
     for name in sorted(names - {each["name"] for each in exported.get("topics", ())}):
         question = {"action": "DESCRIBE", "resource": f"topic:{name.replace('*', _ANY_NAME)}"}
         if not rest.explain(site.api, query=question, realm=site.namespace)["allowed"]:
             which = "the topics" if name == "*" else name
-            yield f"any schemas of {which} that you may not describe, although masks may need them"
+            yield f"any schemas of {which} that you may not describe"
+
+
+def _ask_about_rules(site: ApplySite, question: str) -> RulesInForce:
+    try:
+        return rest.get_rules(site.api, query={question: "true"}, realm=site.namespace)
+    except ClientFailed as failure:
+        if failure.kind is not FailureKind.INVALID:
+            raise
+        raise ClientFailed("the node runs an older version", failure.kind) from None
 
 
 def _listed_subjects(mask: Members) -> list[str]:
@@ -109,13 +122,7 @@ def find_settings_without_versions(site: ApplySite, exported: Exported) -> Itera
 
 
 def find_configured_rules(site: ApplySite, _: Exported) -> Iterator[str]:
-    try:
-        found = rest.get_rules(site.api, query={"configured": "true"}, realm=site.namespace)
-    except ClientFailed as failure:
-        if failure.kind is not FailureKind.INVALID:
-            raise
-        raise ClientFailed("the node runs an older version", failure.kind) from None
-    for key in found.get("configured", ()):
+    for key in _ask_about_rules(site, "configured").get("configured", ()):
         yield f"{key} of the broker's configuration file"
 
 
@@ -134,6 +141,11 @@ def _makes_tokens(rule: Members) -> bool:
 
 def find_forbidding_policies(site: ApplySite, exported: Exported) -> Iterator[str]:
     """A policy that names no action forbids Unmask too, and actions have groups. So each one is named."""
-    for each in rest.list_policies(site.api) if _has_masks(exported) else ():
+    if not _has_masks(exported):
+        return
+    if site.tenant:  # The operator's policies apply in a tenant, which may not list them.
+        yield "any policies of the operator, which may forbid a reader to unmask"
+        return
+    for each in rest.list_policies(site.api):
         if each["effect"] == "forbid":
             yield f"the policy {each['id']}, which may forbid a reader to unmask"

@@ -10,8 +10,9 @@ both the old and the new state keep from it, the rules change:
 | hide less, or in another way    | registers a schema, which they may rest on  | after that       |
 | hide less                       | deletes the topic, or takes access away     | after that       |
 
-A run for which no moment fits is refused. So is one that changes the keys of a compacted topic in two ways,
-because the broker's dry runs judge each change against the present state only.
+If the rules hide both more and less, what must precede them moves to the front. A run is refused only if a
+single change would have to be on both sides. So is one that changes the keys of a compacted topic in two
+ways, because the broker's dry runs judge each change against the present state only.
 """
 
 from __future__ import annotations
@@ -26,6 +27,8 @@ from rivven.cluster.metadata.registry.records import in_context, split_subject
 from rivven.rules.rule import DataRule, MaskField, Validate
 from rivven.rules.weakened_masks import lifted_masks
 from rivven_cli.applying.access import rule_of
+from rivven_cli.applying.access_changes import AccessChanges, Exposure
+from rivven_cli.applying.mask_omissions import where_there_is_a_registry
 from rivven_cli.applying.resources import ApplySite, PlannedChange, ResourceKey
 from rivven_cli.applying.subjects import SubjectHandler
 from rivven_client.admin import topics
@@ -47,6 +50,7 @@ class RuleOrder:
         self._site, self._subjects = site, subjects
         self._rules = [each for each in changes if each.key.kind == "rule"]
         self._others = [each for each in changes if each.key.kind != "rule"]
+        self._old_rules, self._new_rules = before, after
         self._before, self._after = TopicCover(before), TopicCover(after)
         changed = {each.key.name for each in self._rules}
         self._patterns = {
@@ -59,28 +63,58 @@ class RuleOrder:
         self._refuse_two_changes_of_keys()
         if not self._rules:
             return self._others
-        precedes_schemas = self._must_precede_schemas()
-        hidden = sorted(filter(self._hides_more, self._patterns))
-        shown = sorted(filter(self._hides_less, self._patterns))
-        must_be_early = bool(hidden) and (precedes_schemas or any(map(_opens_a_way, self._others)))
-        only_deletes = all(each.wanted is None for each in self._rules)
-        if not must_be_early and (shown or only_deletes):
-            return self._place_late(last)
+        early_schemas = self._list_early_schemas()
+        precedes_schemas = any(each not in early_schemas for each in self._schemas)
         going = [each for each in self._topic_changes() if each.wanted is None]
-        going = [each for each in going if self._hides_less(each.key.name)]
-        staying = sorted(set(shown) - {each.key.name for each in going})
-        if staying and any(_takes_access_away(each) and each.key not in last for each in self._others):
-            raise ValueError(
-                f"the rules hide more of {hidden[0]} and less of {staying[0]}, and the run both adds"
-                " something and takes access away, so in any order somebody could read too much; prune the"
-                " users and rights in a run that leaves the rules as they are"
-            )
-        return self._place_early(going, _CONTAINERS if precedes_schemas else (*_CONTAINERS, "schema"))
-
-    def _place_early(self, going: list[PlannedChange], preceding: Collection[str]) -> list[PlannedChange]:
-        first = [each for each in self._others if each.wanted and each.key.kind in preceding] + going
+        going = [each for each in going if _list_lifted(self._before, self._after, [each.key.name])]
+        staying = self._patterns - {each.key.name for each in going}
+        shown = Exposure(self._new_rules, _list_lifted(self._before, self._after, staying))
+        hidden = Exposure(self._old_rules, _list_lifted(self._after, self._before, self._patterns))
+        access = AccessChanges(self._site, self._others)
+        guards_more = bool(hidden.topics) or any(map(self._validates_more, self._patterns))
+        opens = (_opens_a_way(each) or access.may_give(each, hidden) for each in self._others)
+        must_be_early = precedes_schemas or (guards_more and any(opens))
+        only_deletes = all(each.wanted is None for each in self._rules)
+        if not must_be_early and (shown.topics or going or only_deletes):
+            return self._place_late(last)
+        containers = [each for each in self._others if each.wanted and each.key.kind in _CONTAINERS]
+        first = [*containers, *early_schemas, *going, *self._list_restrictions(access, shown, hidden, last)]
         keys = {each.key for each in first}
         return [*first, *self._rules, *(each for each in self._others if each.key not in keys)]
+
+    def _list_restrictions(
+        self, access: AccessChanges, shown: Exposure, hidden: Exposure, last: Collection[ResourceKey]
+    ) -> list[PlannedChange]:
+        """Returns the changes of access that must precede the rules, with those that they need."""
+        others = [each for each in self._others if each.key not in last]
+        taking = {each.key: each for each in others if access.may_take(each, shown)}
+        if not taking:
+            return []
+        joined = {key.name.partition(" ")[0] for key in taking if key.kind == "member"}
+        ends_acl = any(key.kind == "acl" and each.wanted is None for key, each in taking.items())
+
+        def is_needed(change: PlannedChange) -> bool:
+            """Those changes may also open another topic, so the ACLs that close it must still come first."""
+            if change.before is not None:
+                return False
+            if change.key.kind == "acl":
+                return rule_of(change.key).permission == "deny" or (ends_acl and access.is_open_without_acls)
+            return change.key.kind == "role" and change.key.name in joined
+
+        found = [each for each in others if each.key in taking or is_needed(each)]
+        for change in found:
+            named = f"{change.key.kind} {change.key.name}" if change.key.kind != "acl" else "an ACL"
+            if access.may_give(change, hidden):
+                why = f"may both give access to {hidden.topics[0]} and take it from {shown.topics[0]}"
+            elif access.may_take_own_role(change):
+                why = "must precede them, but may take your own right to change them"
+            else:
+                continue
+            raise ValueError(
+                f"the rules hide more of some data and less of {shown.topics[0]}, and the change of {named}"
+                f" {why}; take access away first, in a run that leaves the rules as they are"
+            )
+        return found
 
     def _place_late(self, last: Collection[ResourceKey]) -> list[PlannedChange]:
         for at, each in enumerate(self._others):
@@ -88,13 +122,9 @@ class RuleOrder:
                 return [*self._others[:at], *self._rules, *self._others[at:]]
         return [*self._others, *self._rules]
 
-    def _hides_less(self, topic: str) -> bool:
-        return _has_unmatched(self._before.of(topic), self._after.of(topic))
-
-    def _hides_more(self, topic: str) -> bool:
-        old, new = self._before.of(topic), self._after.of(topic)
-        validates_more = any(isinstance(rule.config, Validate) and rule not in old for rule in new)
-        return validates_more or _has_unmatched(new, old)
+    def _validates_more(self, topic: str) -> bool:
+        old = self._before.of(topic)
+        return any(isinstance(rule.config, Validate) and rule not in old for rule in self._after.of(topic))
 
     def _topic_changes(self) -> list[PlannedChange]:
         namespace = self._site.namespace
@@ -106,23 +136,36 @@ class RuleOrder:
 
     # -- schemas ---------------------------------------------------------------------------------------------
 
-    def _must_precede_schemas(self) -> bool:
-        """Otherwise schemas come first, so that the broker compares the new masks with them."""
-        waiting, needed = list[tuple[str, str]](), list[tuple[str, str]]()
+    def _list_early_schemas(self) -> list[PlannedChange]:
+        """Returns the changes of subjects that precede the rules.
+
+        Unless one must wait for them, all do, so that the broker compares the new masks with them.
+        """
+        waiting, needed = dict[str, str](), dict[str, str]()
         for change in self._schemas:
             for topic in self._find_topics_of(change.key.name):
                 old, new = _masks(self._before.of(topic)), _masks(self._after.of(topic))
                 if _has_unmatched(new, old) and self._subjects.may_add_fields(change):
-                    waiting.append((topic, change.key.name))
-                if new and _has_unmatched(old, new):
-                    needed.append((topic, change.key.name))
-        if waiting and needed:
-            raise ValueError(
-                f"the old masks of {waiting[0][0]} may miss a new field of {waiting[0][1]}, and the new"
-                f" masks of {needed[0][0]} may need the new version of {needed[0][1]}, so in any order a"
-                " record could stay clear; first apply masks that select both the old and the new fields"
-            )
-        return bool(waiting)
+                    waiting.setdefault(change.key.name, topic)
+                if new and _has_unmatched(old, new) and self._may_select_more_with(change, new):
+                    needed.setdefault(change.key.name, topic)
+        changes = [each for each in self._others if each.wanted and each.key.kind == "schema"]
+        if not waiting:
+            return changes
+        early = set[str]()
+        for subject, topic in needed.items():
+            early |= self._subjects.list_prerequisites(subject) | {subject}
+            if both := sorted(early & waiting.keys()):
+                raise ValueError(
+                    f"the old masks of {waiting[both[0]]} may miss a new field of {both[0]}, and the new"
+                    f" masks of {topic} may need the new version of {subject}, so in any order a"
+                    " record could stay clear; first apply masks that select both the old and the new fields"
+                )
+        return [each for each in changes if each.key.name in early]
+
+    def _may_select_more_with(self, change: PlannedChange, masks: Sequence[DataRule]) -> bool:
+        """Whether a new version may make these masks select a field in records of the earlier versions."""
+        return any(each.tags for each in _mask_settings(masks)) or self._subjects.may_rename_fields(change)
 
     def _find_topics_of(self, subject: str) -> list[str]:
         """Returns the topics whose masks may read a subject, except those that this run creates."""
@@ -147,7 +190,7 @@ class RuleOrder:
         for topic in sorted(compacting | with_schemas):
             old, new = _key_masks(self._before.of(topic)), _key_masks(self._after.of(topic))
             aspects = {
-                "its masks on write": old != new,
+                "its masks on write": old != new and self._may_store_other_keys(topic, old, new),
                 "the schema of its keys": topic in with_schemas,
                 "cleanup.policy": topic in compacting,
             }
@@ -159,6 +202,20 @@ class RuleOrder:
                     " of which the broker can judge"
                 )
 
+    def _may_store_other_keys(self, topic: str, old: list[MaskField], new: list[MaskField]) -> bool:
+        """Without a schema, a key becomes a token as a whole, whichever fields a mask selects."""
+        listed = [subject for each in (*old, *new) for subject in each.subjects if subject.endswith("-key")]
+        if listed or self._subjects.exists(f"{topic}-key") or f"{topic}-key" in self._stored_subjects:
+            return True
+        return {each.token_domain for each in old} != {each.token_domain for each in new}
+
+    @cached_property
+    def _stored_subjects(self) -> set[str]:
+        """With the deleted ones, whose schemas masks still read."""
+        with where_there_is_a_registry():
+            return set(self._site.session.registry.subjects(deleted=True))
+        return set()
+
     def _has_compacted_records(self, topic: str, compacting: Collection[str]) -> bool:
         connection = self._site.session.connection
         if topic not in self._existing_topics:
@@ -169,6 +226,19 @@ class RuleOrder:
                 return False
         partitions = topics.describe_partitions(connection, topic)
         return any(each.earliest < each.latest or each.latest < 0 for each in partitions)
+
+
+def _list_lifted(old: TopicCover, new: TopicCover, topics: Iterable[str]) -> list[tuple[str, str]]:
+    """Returns the name of each rule that hides less of a topic in `new`, with that topic."""
+    found = []
+    for topic in topics:
+        successors = new.of(topic)
+        for rule in old.of(topic):
+            # Nobody may unmask what is masked on write, so there any rule can stand in.
+            is_on_read = isinstance(rule.config, MaskField) and rule.config.when == "read"
+            if _has_unmatched([rule], [e for e in successors if e.name == rule.name or not is_on_read]):
+                found.append((rule.name, topic))
+    return found
 
 
 def _has_unmatched(rules: Sequence[DataRule], others: Sequence[DataRule]) -> bool:
@@ -225,11 +295,3 @@ def _opens_a_way(change: PlannedChange) -> bool:
     if change.wanted is None:
         return change.needs == "denials"
     return change.key.kind not in (*_CONTAINERS, "schema", "quota")
-
-
-def _takes_access_away(change: PlannedChange) -> bool:
-    if change.wanted is not None:
-        return False
-    if change.key.kind == "acl":
-        return rule_of(change.key).permission == "allow"
-    return change.key.kind in ("user", "role", "member")

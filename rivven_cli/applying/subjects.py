@@ -365,6 +365,23 @@ class SubjectHandler(Handler):
         known = _count_field_names(self._stored_version(subject, "latest").source)
         return any(_count_field_names(each.source) - known for each in self._new_versions(change))
 
+    def may_rename_fields(self, change: PlannedChange) -> bool:
+        """Avro renames a field by an alias, and Protobuf under its number. JSON Schema cannot."""
+        for source in (each.source for each in self._new_versions(change)):
+            texts = source.text, *(text for _, text in source.references)
+            if source.type == "PROTOBUF" or any("aliases" in text or "\\u" in text for text in texts):
+                return True
+        return False
+
+    def list_prerequisites(self, subject: str) -> set[str]:
+        """Returns the subjects whose new versions this one refers to, directly or not."""
+        found, waiting = set[str](), [subject]
+        while waiting:
+            new = self._needs.get(waiting.pop(), set()) - found
+            found |= new
+            waiting += new
+        return found
+
     def lift_also(self, masks: Sequence[str]) -> None:
         for subject in self._declared:
             self._lift.setdefault(subject, []).extend(masks)

@@ -9,7 +9,7 @@ import pytest
 from rivven_cli.applying.run import ApplyRunner
 from rivven_cli.exits import Exit
 from tests.cli.in_process import QUICK_LOGINS, Terminal
-from tests.conformance.client import Client, fresh
+from tests.conformance.client import Client, fresh, read_all
 from tests.shipped.plain_logins import PlainLoginBroker
 from tests.shipped.registry import RegistryHttp, record, user_with
 from tests.shipped.tenants import api_of, make_tenant
@@ -160,8 +160,75 @@ def test_mask_is_lifted_only_after_its_readers_have_gone(rivven, topic):
     acls = [{"principal": "user:eve", "resource": f"topic:{topic}", "actions": ["READ"]}]
     apply(rivven, {"acls": acls, "rules": [mask(topic, topic, fields=["email", "phone"])]}, own)
     narrower = {"topics": [{"name": f"{topic}a"}], "rules": [mask(topic, topic)]}
-    assert f"less of {topic}" in refusal(rivven, narrower | {"rules": [mask(topic, f"{topic}a")]}, own)
     assert steps(rivven, narrower, own) == ["create topic", "delete acl", "change rule"]
+    apply(rivven, narrower | {"acls": acls}, own)
+    moved = {"topics": [{"name": f"{topic}a"}, {"name": f"{topic}b"}], "rules": [mask(topic, f"{topic}b")]}
+    assert steps(rivven, moved, own) == ["delete acl", "change rule", "create topic"]
+
+
+@pytest.mark.parametrize("how", ["role", "denial", "unmask"])
+def test_reader_who_loses_access_never_sees_what_the_same_run_lifts(broker, rivven, topic, monkeypatch, how):
+    other, reads = f"{topic}x", f"topic:{topic}:consume"
+    eve = user_with(broker, {f"topic:{topic}": ["consume"], f"rule:{other}": ["unmask"]})
+    on_read = {"when": "read", "fields": ["email"]}
+    apply(rivven, {"topics": [{"name": topic}], "rules": [mask(topic, topic, **on_read)]})
+    rivven(f"produce {topic} '{PERSON}'")
+    denial = {"principal": f"user:{eve.user}", "resource": f"topic:{topic}", "actions": ["READ"]}
+    wanted = {"topics": [{"name": other}], "rules": [mask(topic, other, **on_read)]}
+    if how == "denial":
+        wanted["acls"] = [denial | {"permission": "deny"}]
+    elif how == "role":
+        wanted["roles"] = [{"name": eve.user, "permissions": [f"topic:{topic}:describe"]}]
+    else:
+        wanted["roles"] = [{"name": eve.user, "permissions": [reads]}]
+        wanted["rules"].append(mask(other, topic, **on_read))
+    seen, make = [], ApplyRunner._apply_changes
+    with Client(broker.connection(account=eve)) as client:
+
+        def make_and_read(runner, changes):
+            make(runner, changes)
+            seen.append(repr(read_all(client.fetch(topic, 0).records)))
+
+        assert "****" in repr(read_all(client.fetch(topic, 0).records))
+        monkeypatch.setattr(ApplyRunner, "_apply_changes", make_and_read)
+        apply(rivven, wanted)
+    assert len(seen) == 3 and EMAIL not in "".join(seen)
+
+
+def test_role_is_refused_only_if_it_would_have_to_change_both_before_and_after_the_rules(rivven, topic):
+    def file(name, covered, *permissions):
+        rule = mask(name, covered, when="read", fields=["email"])
+        return {"rules": [rule], "roles": [{"name": topic, "permissions": list(permissions)}]}
+
+    own, new = f"--name {topic} --prune", f"{topic}a"
+    apply(rivven, file(topic, topic, f"topic:{topic}:consume", f"rule:{topic}:unmask"), own)
+    assert f"role {topic}" in refusal(rivven, file(topic, new, f"topic:{new}:consume"), own)
+    renamed = file(new, topic, f"topic:{topic}:consume", f"rule:{new}:unmask")
+    assert steps(rivven, renamed, own) == ["create rule", "delete rule", "change role"]
+
+
+def test_schemas_go_to_both_sides_of_the_rules(rivven, topic):
+    def file(fields, selected, other_fields, other_selected):
+        other = f"{topic}a"
+        return {
+            "topics": [{"name": topic}, {"name": other}],
+            "schemas": [schema(f"{topic}-value", *fields), schema(f"{other}-value", *other_fields)],
+            "rules": [mask(topic, topic, **selected), mask(other, other, **other_selected)],
+        }
+
+    apply(rivven, file(["email"], {}, ["email"], {}))
+    # The second mask also drops a field, but needs no schema for what it keeps.
+    wanted = file([TAGGED], {"tags": ["PII"]}, ["email", PHONE], {"fields": ["phone"]})
+    changes = json.loads(apply(rivven, wanted, "-o json").out)["changes"]
+    assert [each["name"] for each in changes] == [f"{topic}-value", topic, f"{topic}a", f"{topic}a-value"]
+
+
+def test_mask_of_a_further_field_does_not_keep_a_topic_from_being_compacted(rivven, topic):
+    apply(rivven, {"topics": [{"name": topic}], "rules": [mask(topic, topic)]})
+    rivven(f"produce {topic} '{PERSON}' --key ada")
+    wider = mask(topic, topic, fields=["email", "phone"])
+    both = {"topics": [{"name": topic, "config": COMPACT}], "rules": [wider]}
+    assert steps(rivven, both) == ["change rule", "change topic"]
 
 
 def test_concurrent_change_of_rules_is_not_overwritten(broker, rivven, topic, monkeypatch):
@@ -231,3 +298,57 @@ def test_prune_in_the_wrong_place_says_that_the_set_is_not_there(broker, rivven)
         assert "no set shop" in apply(elsewhere, {"topics": []}, "--name shop --prune").err
     misplaced = {"topics": [{"name": "b", "namespace": "prod"}], "rules": [mask("b", "b")]}
     assert "b is in acme/prod" in apply(in_tenant, misplaced, "--dry-run").err
+
+
+def test_export_names_policies_detection_and_hidden_subjects_and_applies_to_an_empty_cluster(
+    tmp_path, rivven, topic
+):
+    policies, hidden = tmp_path / "policies", "com.shop.Secret"
+    policies.mkdir(0o700)
+    (policies / "all.cedar").touch(0o600)
+    (policies / "all.cedar").write_text(
+        f'@id("veil") forbid(principal in Role::"auditors", action, resource == Topic::"{hidden}");'
+    )
+    detection = {"enabled": True, "actions": [{"type": "mask", "severity": s} for s in ("medium", "high")]}
+    authorization = {
+        "authorizers": ["acl", "rbac", "cedar"],
+        "cedar": {"policy_dir": str(policies)},
+        "super_users": ["User:admin"],
+    }
+    extra = {"data_governance": {"pii_detection": detection}, "authorization": authorization, **QUICK_LOGINS}
+    (tmp_path / "source").mkdir()
+    with PlainLoginBroker(tmp_path / "source", extra=extra).unharmed() as source:
+        admin, auditor = Terminal(source), user_with(source, {"*": ["*"]})
+        denial = {"principal": "role:auditors", "resource": "topic:pay", "actions": ["READ"]}
+        everything = {
+            "topics": [{"name": topic, "config": COMPACT}],
+            "schemas": [
+                schema(f"{topic}-key", "id"),
+                schema(f"{topic}-value", TAGGED),
+                schema(hidden, TAGGED),
+            ],
+            "rules": [mask(topic, topic, tags=["PII"]), mask(f"{topic}r", topic, when="read", fields=["id"])],
+            "roles": [
+                {"name": "auditors", "permissions": ["rule:*:unmask"], "members": [f"user:{auditor.user}"]}
+            ],
+            "acls": [denial | {"permission": "deny"}],
+        }
+        apply(admin, everything)
+        whole, partial = admin("export -o json"), replace(admin, account=auditor)("export")
+        acme = replace(admin, account=make_tenant(source, "acme").account("prod"))
+        apply(acme, {"schemas": [schema("a-value", TAGGED)], "rules": [mask("a", "a")]})
+        in_tenant = acme("export").err
+    assert "the policy veil" in whole.err and "data_governance.pii_detection" in whole.err
+    assert "may not describe" not in whole.err + in_tenant
+    assert "subjects that you may not describe" in partial.err
+    assert hidden not in partial.out + partial.err
+    assert "policies of the operator" in in_tenant and "veil" not in in_tenant
+    assert "data_governance.pii_detection" in in_tenant
+
+    (tmp_path / "target").mkdir()
+    Path("all.json").write_text(whole.out)
+    with PlainLoginBroker(tmp_path / "target", extra=QUICK_LOGINS).unharmed() as target:
+        empty = Terminal(target)
+        empty("apply -f all.json --dry-run")
+        empty("apply -f all.json")
+        assert json.loads(empty("export -o json").out) == json.loads(whole.out)

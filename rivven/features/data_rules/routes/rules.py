@@ -23,6 +23,8 @@ from rivven.cluster.metadata.data_rules import (
 from rivven.cluster.metadata.dead_letter_topics import DeadLetterTopics
 from rivven.cluster.metadata.nodes import DATA_RULES_LEVEL
 from rivven.cluster.metadata.read_barrier import CatchUp
+from rivven.cluster.metadata.registry.records import split_subject, topic_of_subject
+from rivven.cluster.metadata.registry.subjects import Subjects
 from rivven.cluster.metadata.service import MetadataService
 from rivven.core.time_slices import current_time_slice
 from rivven.errors import ErrorCode, RivvenError
@@ -82,6 +84,7 @@ class RollbackRequest(_ChangeRequest):
 class RevisionQuery(Input):
     revision: int | None = Field(default=None, ge=1, description="An earlier one, if it is still kept.")
     configured: bool = Field(default=False, description="Also name what this node's configuration adds.")
+    hidden_subjects: bool = Field(default=False, description="Also say whether subjects are hidden from you.")
 
 
 class RulesInForce(BaseModel):
@@ -90,6 +93,11 @@ class RulesInForce(BaseModel):
     configured: list[str] = Field(
         default=[],
         description="If asked for: the keys of `data_governance` that are turned on at this node.",
+        exclude_if=lambda value: not value,
+    )
+    hidden_subjects: bool = Field(
+        default=False,
+        description="If asked for: the registry has subjects that you may not describe. Masks may read them.",
         exclude_if=lambda value: not value,
     )
 
@@ -184,7 +192,23 @@ class _Handlers:
         rules = family.rules if number is None else _find_revision(family, number).rules
         documents = [RuleDocument(**document_of(rule)) for rule in rules]
         configured = self._feature.list_configured() if call.query.configured else []
-        return RulesInForce(revision=number or family.revision, rules=documents, configured=configured)
+        revision = number or family.revision
+        hidden = call.query.hidden_subjects and await self._has_hidden_subjects(call)
+        return RulesInForce(revision=revision, rules=documents, configured=configured, hidden_subjects=hidden)
+
+    async def _has_hidden_subjects(self, call: AdminRequest) -> bool:
+        """Deleted subjects count, and so do those that have only settings, such as an alias."""
+        registry = self._metadata(call).image.of(Subjects)
+        subjects = [each for each in (*registry.subjects, *registry.settings) if split_subject(each)[1]]
+        async for some in current_time_slice().slices(subjects):
+            for topic in map(topic_of_subject, some):
+                # An imported topic of that name hides the namespace's own subject from everybody.
+                is_shadowed = call.stored_topic(topic) != call.stored(topic)
+                if is_shadowed or not call.access.sees(
+                    Operation.DESCRIBE, ResourceType.TOPIC, call.stored(topic)
+                ):
+                    return True
+        return False
 
     async def history(self, call: AdminRequest[object, PageQuery]) -> Listing[RevisionInfo]:
         revisions = self._data_rules(call).revisions
