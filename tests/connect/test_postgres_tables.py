@@ -174,7 +174,7 @@ def test_without_snapshots_a_refused_row_loses_nothing_and_a_gap_needs_a_label(s
 @pytest.fixture
 def warnings(monkeypatch):
     lines = []
-    for module in (tables, unfollowed_changes):
+    for module in (capture, tables, unfollowed_changes):
         monkeypatch.setattr(module, "_log", SimpleNamespace(warning=lines.append, info=lambda *_, **__: None))
     return lines
 
