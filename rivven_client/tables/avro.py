@@ -12,7 +12,7 @@ import pyarrow as pa
 
 from rivven_client.avro_format import Avro, whole_schema
 from rivven_client.formats.avro_resolution import NO_MATCH, SAME_SHORT_NAME, rank_match
-from rivven_client.tables.avro_readers import FlatSchema, Reader, flatten
+from rivven_client.tables.avro_readers import FlatSchema, Reader, added_fields, flatten
 from rivven_client.tables.columns import (
     DEPTH_MAX,
     JSON,
@@ -50,6 +50,7 @@ _LOGICAL = {
     "long local-timestamp-nanos": pa.timestamp("ns"),
 }
 
+_Load = Callable[[bytes], Any]
 _Versions = tuple[Reader, RegisteredSchema]
 """The reader of one type of record in a topic, and that type's newest schema."""
 
@@ -60,7 +61,7 @@ class AvroVersions:
     def __init__(self) -> None:
         self._readers: list[_Versions] = []
 
-    def add(self, schema: RegisteredSchema) -> tuple[Type, Callable[[bytes], Any]]:
+    def add(self, schema: RegisteredSchema) -> tuple[Type, _Load]:
         others = [json.loads(other) for _, other in schema.references]
         whole = whole_schema(json.loads(schema.text), others)
         load = Avro().reader(json.dumps(whole), list)  # An invalid schema raises before it widens a reader.
@@ -72,7 +73,7 @@ class AvroVersions:
             self._readers.append((reader, newest))
         wanted = reader.widen(writer)
         if not schema.is_copy_of(newest):
-            load = Avro(json.dumps(wanted.whole())).reader(json.dumps(writer.whole()), list)
+            load = _resolving(load, writer, wanted)
         return _type(wanted.root, dict(wanted.named), ()), load
 
     def _find_reader(self, writer: FlatSchema, schema: RegisteredSchema) -> _Versions | None:
@@ -85,6 +86,18 @@ class AvroVersions:
             if rank < SAME_SHORT_NAME or (rank == SAME_SHORT_NAME and schema.may_share_a_subject(newest)):
                 found.setdefault(rank, (reader, newest))
         return found[min(found)] if found else None
+
+
+def _resolving(load: _Load, writer: FlatSchema, wanted: FlatSchema) -> _Load:
+    """Returns a decoder that resolves the records which `load` reads as they were written."""
+    added = added_fields(writer, wanted)
+    if added is None:
+        return Avro(json.dumps(wanted.whole())).reader(json.dumps(writer.whole()), list)
+    # To resolve a record takes three times as long as to read it, so the defaults are resolved only once.
+    root = {"type": "record", "name": "Rivven__Added"}
+    only_added = FlatSchema(root | {"fields": added}, wanted.named).whole()
+    defaults = Avro(json.dumps(only_added)).reader(json.dumps(root | {"fields": []}), list)(b"")
+    return lambda payload: load(payload) | defaults
 
 
 def _type(node: Any, named: dict[str, Any], within: tuple[str, ...]) -> Type:

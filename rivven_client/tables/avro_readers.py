@@ -174,6 +174,40 @@ class Reader:
             wanted["type"] = self._widen(wanted["type"], field["type"])
 
 
+def added_fields(writer: FlatSchema, wanted: FlatSchema) -> list[Definition] | None:
+    """Returns the fields that `wanted` adds to the outermost record, or None if it changes anything else."""
+    root = writer.root
+    if not isinstance(root, str) or root != wanted.root or "fields" not in writer.named.get(root, {}):
+        return None
+    written = _field_types(writer.named[root])
+    added = [field for field in wanted.named[root]["fields"] if field["name"] not in written]
+    kept = [field for field in wanted.named[root]["fields"] if field["name"] in written]
+    readers = wanted.named | {root: wanted.named[root] | {"fields": kept}}
+    for name, definition in writer.named.items():
+        reader, types = readers.get(name), _field_types(definition)
+        if reader is None or types != _field_types(reader):
+            return None
+        if not set(definition.get("symbols", ())) <= set(reader.get("symbols", ())):
+            return None
+        if any(_mentions(branches, root) for branches in types.values()):
+            return None  # The inner records need the added fields too.
+    return added
+
+
+def _field_types(definition: Definition) -> dict[str, list[Any]]:
+    """Returns the branches of each field's type, without the null that a reader may have added."""
+    return {
+        field["name"]: [branch for branch in _branches(field["type"]) if branch != "null"]
+        for field in definition.get("fields", ())
+    }
+
+
+def _mentions(node: Any, name: str) -> bool:
+    if member := _contents_of(node):
+        return _mentions(node[member], name)
+    return any(_mentions(branch, name) for branch in node) if isinstance(node, list) else node == name
+
+
 def _branches(node: Any) -> list[Any]:
     return node if isinstance(node, list) else [node]
 

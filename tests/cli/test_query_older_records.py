@@ -112,6 +112,22 @@ def test_avro_defaults_have_logical_types_and_a_named_type_may_move(topic):
     assert topic.rows() == [{"a": {"n": 1} | defaults, "b": {"n": 2} | defaults}]
 
 
+def test_avro_fields_that_are_only_added_have_their_defaults(topic):
+    old = record("R", field("at", record("P", field("n", "int"))))
+    added = [field("day", {"type": "int", "logicalType": "date"}, default=1), field("needed", "int")]
+    topic.avro(old, {"at": {"n": 1}})
+    topic.avro(record("R", *added, *old["fields"], field("to", "P", default={"n": 2})))
+    assert topic.rows() == [{"day": date(1970, 1, 2), "needed": None, "at": {"n": 1}, "to": {"n": 2}}]
+
+
+def test_avro_record_within_itself_gets_an_added_field_too(topic):
+    old = record("R", field("parts", {"type": "array", "items": "R"}))
+    topic.avro(old, {"parts": [{"parts": []}]})
+    topic.avro(record("R", *old["fields"], field("n", "int", default=1)))
+    [row] = topic.rows()
+    assert (row["n"], json.loads(row["parts"][0])) == (1, {"parts": [], "n": 1})
+
+
 def test_avro_record_keeps_what_the_newest_schema_cannot_read(topic):
     inner = record("Inner", field("kept", "int"), field("gone", enum("E", "X")))
     first = record("R", field("a", "int"), field("id", "int"), field("in", inner), field("e", "E"))
