@@ -20,6 +20,7 @@ class How(Enum):
     """The field's type does not matter here."""
     SHOWN = auto()
     CAST = auto()
+    CAST_TO_DATE = auto()
     COMPUTED = auto()
     COMPARED = auto()
     """The field is compared or ordered, or gets a name under which it may be."""
@@ -31,22 +32,31 @@ class Use(NamedTuple):
     how: How
 
 
+_UNNAMED = ("STAR", "POSITIONAL_REFERENCE")
 _ANY_TYPE = ("OPERATOR_IS_NULL", "OPERATOR_IS_NOT_NULL", "count")
-_HAND_ON = re.compile(
+_TIMESTAMPS = ("datetime", "timestamp", "timestamp_s", "timestamp_ms", "timestamp_us", "timestamp_ns")
+_PASS_ON = re.compile(
     r"CASE_EXPR|OPERATOR_COALESCE|ARRAY_EXTRACT|if|nullif|unnest|lag|lead|first.*|last.*|any_value"
 )
-_COMPARE = re.compile(r"COMPARE_.*|SUBQUERY|min|max|greatest|least")
+_COMPARE = re.compile(r"COMPARE_.*|SUBQUERY|(list_)?(min|max)|greatest|least|median|quantile.*|.*_sort")
+_COMPARE_SECOND = re.compile(r"arg_?m(in|ax).*|m(in|ax)_by")
 
 
 class Uses:
     def __init__(self, tree: Node) -> None:
         self.describes = [each for each in nodes(tree) if each.get("show_type") == "DESCRIBE"]
+        self.casts_to_timestamp = any(_type_name(each) in _TIMESTAMPS for each in nodes(tree))
         self.all: list[Use] = []
         self.starred: set[str] = set()
         """The tables whose columns the statement reads without naming them, as with `*`."""
         self.stars: set[How] = set()
         self._visit_query(tree["statements"][0]["node"], How.SHOWN)
         self.stars.discard(How.PASSED)
+        # The name of a table, as in `to_json(orders)`, is its whole row.
+        whole = {use.path for use in self.all if use.how is not How.PASSED}
+        for table in (each for each in nodes(tree) if each.get("type") == "BASE_TABLE"):
+            if ((table["alias"] or table["table_name"]).lower(),) in whole:
+                self.starred.add(table["table_name"].lower())
         self.names = {name for use in self.all for name in use.path}
         self.names |= {re.sub(r"_\d+\Z", "", name) for name in self.names}  # A column may have got a number.
 
@@ -63,9 +73,7 @@ class Uses:
             return
         orders = [*syntax.modifiers(node, "orders"), *node["group_expressions"]]
         positions = {each["literal"]["text"] for each in orders if each["class"] == "CONSTANT"}
-        starred = any(
-            each.get("class") in ("STAR", "POSITIONAL_REFERENCE") for each in nodes(node["select_list"])
-        )
+        starred = any(each.get("class") in _UNNAMED for each in nodes(node["select_list"]))
         every = syntax.is_distinct(node) or node["aggregate_handling"] != "STANDARD_HANDLING"
         every |= any(each["class"] == "STAR" for each in orders) or (starred and bool(positions))
         others = list(children([keys, node["where_clause"], node["having"], node["qualify"]]))
@@ -74,7 +82,8 @@ class Uses:
             renamed = item["alias"].lower() in referenced or (how is How.PASSED and item["alias"])
             self._visit(item, How.COMPARED if every or renamed or str(position) in positions else how)
         for each in others:
-            if each["class"] != "STAR":
+            if each["class"] != "STAR" or each["expr"]:  # A bare star is ORDER BY ALL.
+                starred |= syntax.contains_class(each, "STAR")
                 self._visit(each, How.COMPARED)
         self._visit_table(node["from_table"], starred)
 
@@ -101,24 +110,29 @@ class Uses:
         if path := path_of(node):
             self.all += [Use(path, how), *(Use(path[:size], How.PASSED) for size in range(1, len(path)))]
             how = How.PASSED
-        elif node["class"] in ("STAR", "POSITIONAL_REFERENCE"):
+        elif node["class"] in _UNNAMED:
             self.stars.add(How.COMPARED if node.get("rename_list") else how)
             self.all += [Use((each.lower(),), How.PASSED) for each in [node.get("relation_name")] if each]
         elif node["class"] == "CAST":
-            how = How.CAST
+            how = How.CAST_TO_DATE if _type_name(node["type_expr"]) == "date" else How.CAST
         elif name in _ANY_TYPE:
             how = How.COMPARED if node.get("distinct") else How.PASSED
         elif syntax.EQUALITY.fullmatch(name) and any(map(_is_word, operands)):
             how = How.COMPUTED
         elif _COMPARE.fullmatch(name):
             how = How.COMPARED
-        elif how is not How.COMPARED or not _HAND_ON.fullmatch(name):
+        elif how is not How.COMPARED or not _PASS_ON.fullmatch(name):
             how = How.COMPUTED
         if node.get("subquery_type") == "EXISTS":
             self._visit_query(node["subquery"]["node"], How.PASSED)
             return
+        values = operands[:1] if _COMPARE_SECOND.fullmatch(name) else operands
         for each in children(node):
-            self._visit(each, how if any(each is operand for operand in operands) else How.COMPARED)
+            self._visit(each, how if any(each is operand for operand in values) else How.COMPARED)
+
+
+def _type_name(node: Node) -> str:
+    return str(node.get("type_name", "")).lower()
 
 
 def _is_word(node: Node) -> bool:

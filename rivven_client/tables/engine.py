@@ -78,7 +78,7 @@ class QueryEngine:
         self._masks: list[Masks] = []
         self._blind_spots: list[BlindSpots] = []
         self._uses: Uses | None = None
-        self._doubts: dict[TableField, str] = {}
+        self._time_warnings: dict[TableField, str] = {}
         self._pid = os.getpid()
         self._thread = ThreadPoolExecutor(1, "rivven-query")
         self._running: Future[Any] | None = None
@@ -100,7 +100,7 @@ class QueryEngine:
         """Returns the warnings that say why the query's result may be wrong."""
         masks = filter(None, map(Masks.warning, self._masks))
         unseen = [warning for each in self._blind_spots for warning in each.warnings()]
-        fields = field_warnings(self._uses, self._tables, self._doubts) if self._uses else []
+        fields = field_warnings(self._uses, self._tables, self._time_warnings) if self._uses else []
         return [*masks, *map(str, self.left_out), *unseen, *fields]
 
     def start(self, sql: str, parameters: Sequence[Any], options: TableOptions, each: str = "") -> None:
@@ -180,9 +180,9 @@ class QueryEngine:
         nulls = [{} if keep_texts else null_types(table, uses) for table in self._tables]
         syntax, times = Syntax(self._database), TimeFields(self._tables)
         tree, changed = syntax.tree(sql), False
-        if times or any(nulls):
+        if times or any(nulls) or uses.casts_to_timestamp:
             for table, chosen in zip(self._tables, nulls, strict=True):
-                table.retype(chosen | times.marked_types(table))
+                table.retype(chosen | times.tagged_types(table))
                 empty = pa.Table.from_batches([], table.schema)
                 self._database.register(table.topic, empty.drop("_rivven_gone"))
             operands = TimeOperands(self._database, times, parameters, keep_texts=keep_texts)
@@ -194,7 +194,7 @@ class QueryEngine:
             self._database.register(table.topic, self._database.sql(self._view.format(number)))
         times.check_keys(self._database)
         self._execute(syntax.sql(tree) if changed else sql, parameters, each)
-        self._doubts = times.doubts
+        self._time_warnings = times.warnings
 
     def _execute(self, sql: str, parameters: Sequence[Any], each: str) -> None:
         relation = self._database.sql(sql, params=list(parameters) or None)

@@ -127,6 +127,8 @@ def _note_texts(tally: FieldTally, texts: list[str], records: list[Any]) -> None
     kinds = list(map(_kind_of, texts))
     for kind in dict.fromkeys(kinds):
         tally.add(kind, list(compress(records, map(kind.__eq__, kinds))))
+    times = compress(texts, map(TIME.__eq__, kinds))
+    tally.shifted = tally.shifted or any(datetime.fromisoformat(each).utcoffset() for each in times)
 
 
 def _kind_of(text: str) -> str:

@@ -22,8 +22,8 @@ _FAMILIES = dict.fromkeys((*TIMES, field_statistics.ODD_TIME), field_statistics.
 }
 
 
-def field_warnings(uses: Uses, tables: list[TopicTable], doubts: Mapping[TableField, str]) -> list[str]:
-    """Returns the warnings about the tables' fields. `doubts` has those about the fields that are times."""
+def field_warnings(uses: Uses, tables: list[TopicTable], of_times: Mapping[TableField, str]) -> list[str]:
+    """Returns the warnings about the tables' fields. `of_times` has those about the fields that are times."""
     fields = [field for table in tables for field in fields_of(table)]
     named = [each for each in _undeclared_fields(fields) if each.names[-1].lower() in uses.names]
     fields += [each for each in named if each.path[-1] != ITEMS]
@@ -32,9 +32,9 @@ def field_warnings(uses: Uses, tables: list[TopicTable], doubts: Mapping[TableFi
         own = []
         for field in fields:
             if field.table is table and table.count:
-                doubt = doubts.get(field) if field.is_time else _field_warning(field, hows[field])
-                if doubt:
-                    own.append(f"{table.topic}: {field} {doubt}")
+                warning = of_times.get(field) if field.is_time else _field_warning(field, hows[field])
+                if warning:
+                    own.append(f"{table.topic}: {field} {warning}")
         found += own[:WARNED_FIELDS]
         if more := len(own[WARNED_FIELDS:]):
             found.append(f"{table.topic}: {more:,} more fields have such warnings; name them to see why")
@@ -101,12 +101,12 @@ def _field_warning(field: TableField, hows: set[How]) -> str:
         return "partition {}, offset {}".format(*min(firsts[kind] for kind in kinds if kind in firsts))
 
     # The result is a warning about how this field's uses may mislead, or "". The cases are, in order:
-    # values of mixed kinds, numbers that compare as text, NaN, and times that compare as text.
+    # values of mixed kinds, numbers that compare as text, NaN, times that compare as text, and days.
     families: dict[str, list[str]] = {}
     for kind in counts:
         families.setdefault(_FAMILIES.get(kind, kind), []).append(kind)
     shown_as = "text" if field.type == TEXT else "JSON" if field.type == JSON else ""
-    used = hows - {How.CAST} - ({How.PASSED} if field.type == TEXT else set())
+    used = hows - {How.CAST, How.CAST_TO_DATE} - ({How.PASSED} if field.type == TEXT else set())
     if shown_as and len(families) > 1 and used:
         odd, *_, usual = sorted(
             families,
@@ -134,4 +134,6 @@ def _field_warning(field: TableField, hows: set[How]) -> str:
                 else f"it is {shown_as} by its type"
             )
             return f"{TIMES_AS_TEXT}: {why}; try_cast it to TIMESTAMPTZ"
+    if shown_as and field.tally.shifted and How.CAST_TO_DATE in hows:
+        return "has offsets, and ::DATE gives the day as written; ::TIMESTAMPTZ::DATE gives it in UTC"
     return ""

@@ -12,6 +12,7 @@ from typing import Any, TypeAlias
 Node: TypeAlias = dict[str, Any]
 EQUALITY = re.compile(r"COMPARE_(NOT_?)?(EQUAL|IN|DISTINCT_FROM)")
 """Matches the kinds of the comparisons that need no order."""
+JSON_TEXT = ("->>", "json_extract_string", "json_extract_path_text")
 
 
 def nodes(tree: Any) -> Iterator[Node]:
@@ -54,18 +55,18 @@ def string_literal(node: Node) -> str | None:
 
 
 def path_of(node: Node) -> tuple[str, ...]:
-    """Returns the lowercase names in `a.b`, `(a).b`, `a['b']` or `a->>'$.b'`, or `()` for another expression.
+    """Returns the lowercase names in `a.b`, `(a).b`, `a['b']`, `a->'b'` or `a->>'$.b'`, or else `()`.
 
     A base that is not itself a name appears as "".
     """
     if "column_names" in node:
         return tuple(name.lower() for name in node["column_names"])
-    arrow = function_name(node) == "->>"
+    arrow = function_name(node) in JSON_TEXT or (node["class"] == "LAMBDA" and not is_lambda(node))
     if arrow or node["type"] in ("STRUCT_EXTRACT", "ARRAY_EXTRACT"):
-        whole, part = operands(node)
-        if name := string_literal(part):
+        sides = list(children(node))
+        if len(sides) == 2 and (name := string_literal(sides[1])):
             names = name.lower().removeprefix("$.").split(".") if arrow else [name.lower()]
-            return (*(path_of(whole) or [""]), *names)
+            return (*(path_of(sides[0]) or [""]), *names)
     return ()
 
 

@@ -1,7 +1,7 @@
 """Rewrites a statement so that a time field means its instant in every expression.
 
 It walks the statement from the innermost expression on, and asks the binder for each type. Where that is a
-mark, `time_operands` writes the cast, or `time_fields` gets a key.
+tagged type, `time_operands` writes the cast, or `time_fields` gets a key.
 """
 
 from __future__ import annotations
@@ -24,15 +24,15 @@ from rivven_client.tables.syntax import (
 from rivven_client.tables.time_fields import (
     NULL,
     TimeFields,
-    mark_type,
-    marks,
-    merged,
+    all_origins,
+    origins_in,
+    tagged_type,
 )
 from rivven_client.tables.time_operands import PICK, TEXTS, Call, TimeOperands, Typed
 
 
 class TimeCasts:
-    """`database` has the statement's tables, with marks as the types of their time fields."""
+    """`database` has the statement's tables, with tagged types for their time fields."""
 
     def __init__(self, database: Any, times: TimeFields, operands: TimeOperands) -> None:
         self._syntax, self._binder = Syntax(database), Binder(database)
@@ -42,8 +42,9 @@ class TimeCasts:
         """Changes the tree in place, and returns whether it did. Raises WrongArgument."""
         if not self._query(tree["statements"][0]["node"], Scope(), shown=True):
             # The statement is wrong, or hides from the binder where its times go.
-            self._times.times |= self._times.all
-            self._times.doubt(self._times.all, "the query may use it so; cast it to TIMESTAMPTZ or TEXT")
+            wanted = self._times.texts if self._operands.keep_texts else self._times.times
+            wanted |= self._times.all
+            self._times.warn(self._times.all, "the query may use it so; cast it to TIMESTAMPTZ or TEXT")
         for node in nodes(tree):
             node.pop(STAND_IN, None)
         return self._operands.changes > 0
@@ -82,9 +83,9 @@ class TimeCasts:
         else:
             by_column = list(zip(*(part.values() for part in parts), strict=False))
         for name, kinds in zip(() if shown else found, by_column, strict=False):
-            self._times.times |= merged(*kinds)
+            self._times.times |= all_origins(*kinds)
             if any(each in TEXTS for each in kinds):
-                self._times.doubt(merged(*kinds), "a UNION mixes it with text; cast both to TIMESTAMPTZ")
+                self._times.warn(all_origins(*kinds), "a UNION mixes it with text; cast both to TIMESTAMPTZ")
             self._times.match(*kinds, keyed=name in ordered or not appends, ordered=name in ordered)
         return found
 
@@ -110,10 +111,7 @@ class TimeCasts:
             self._times.add_keys(self._visit(each, scope).type)
         for each in children(node["modifiers"]):
             if not any(each is group for group in groups):
-                name = ".".join(path_of(each))
-                names_result = (
-                    each["class"] in ("CONSTANT", "STAR", "POSITIONAL_REFERENCE") or name in aliases
-                )
+                names_result = _is_position_or_all(each) or ".".join(path_of(each)) in aliases
                 if names_result or not (key := self._visit(each, scope)).type:
                     orders.append(each)
                 else:
@@ -137,19 +135,19 @@ class TimeCasts:
 
     def _order_by_column(self, query: Node, key: Node, item: Node | None, kind: str) -> None:
         """Orders by a column of the result, which the select list's `item` computes."""
-        if all(map(self._times.are_alike, marks(kind))):
+        if all(map(self._times.have_one_format, origins_in(kind))):
             return
         if item is None or key["class"] == "STAR" or _calls(item, re.compile("unnest")):
             self._times.add_keys(kind, ordered=True)
         else:
-            self._times.times |= merged(kind)
+            self._times.times |= all_origins(kind)
             syntax.replace(key, self._syntax.around("$1", item))
             self._order_rows(query, Typed(key, kind))
 
     def _order_rows(self, query: Node, key: Typed) -> None:
-        if marks(key.type) and _groups_by_all(query) and not _calls(key.node, PICK):
+        if origins_in(key.type) and _groups_by_all(query) and not _calls(key.node, PICK):
             # GROUP BY ALL lets a query order only by its columns, or by aggregates.
-            self._times.times |= merged(key.type)
+            self._times.times |= all_origins(key.type)
             self._operands.wrap(key, "any_value($1)")
         self._operands.order_by(key)
 
@@ -171,18 +169,32 @@ class TimeCasts:
             self._query(node["subquery"]["node"], scope)
         elif node["type"] == "SHOW_REF":
             for kind in self._query(node["query"], scope).values():
-                self._times.times |= merged(kind)
+                self._times.times |= all_origins(kind)
                 if node["show_type"] != "DESCRIBE":
                     self._times.add_keys(kind, ordered=True)
         elif node["type"] == "PIVOT":
-            self._table(node["source"], scope)
-            for each in children([node["aggregates"], node["pivots"]]):
-                self._times.match(self._visit(each, Scope(scope, node["source"])).type, "")
-            for kind in self._binder.table_columns(node, scope).values():
-                self._times.match(kind, "")
+            self._pivot(node, scope)
         else:
             for each in children(node):
                 self._visit(each, scope)
+
+    def _pivot(self, node: Node, scope: Scope) -> None:
+        self._table(node["source"], scope)
+        source = Scope(scope, node["source"])
+        for each in children([node["aggregates"], node["pivots"]]):
+            self._times.match(self._visit(each, source).type, "")
+        for pivot in node["pivots"]:
+            entries = [each for each in pivot["entries"] if each["star_expr"]]
+            for key in pivot["pivot_expressions"][:1]:
+                columns = zip(*map(_row_parts, [key, *(each["star_expr"] for each in entries)]), strict=False)
+                for entry in entries:  # A cast must not rename the column.
+                    texts = list(map(syntax.string_literal, _row_parts(entry["star_expr"])))
+                    if all(texts) and not entry["alias"]:
+                        entry["alias"] = "_".join(filter(None, texts))
+                for part, *values in columns:
+                    self._operands.pivot_on(Typed(part, self._binder.type_of(part, source)), values)
+        for kind in self._binder.table_columns(node, scope).values():
+            self._times.match(kind, "")
 
     # Expressions, from the innermost on.
 
@@ -200,10 +212,18 @@ class TimeCasts:
             for each in children(node["replace_list"]):
                 self._visit(each, scope)
             select = self._syntax.select("SELECT 1") | {"select_list": [node], "from_table": scope.source}
-            mark = merged(*self._binder.columns(select, scope.outer or Scope()).values())
-            return Typed(node, mark_type(mark) if mark else "")
+            origins = all_origins(*self._binder.columns(select, scope.outer or Scope()).values())
+            return Typed(node, tagged_type(origins) if origins else "")
         if node["class"] == "SUBQUERY":
             return Typed(node, self._subquery(node, scope))
+        sides = syntax.operands(node)
+        if function_name(node).startswith("COMPARE_") and all(function_name(each) == "row" for each in sides):
+            for column in zip(*map(_row_parts, sides), strict=False):
+                typed = [self._visit(each, scope) for each in column]
+                if any(origins_in(each.type) for each in typed):
+                    self._operands.compare(function_name(node), typed, in_rows=True)
+            return Typed(node, "BOOLEAN")
+        self._operands.read_as_field(node, scope)
         parts: dict[int, Typed] = {}
         for each in children(node):
             if is_lambda(each) and parts:
@@ -215,11 +235,13 @@ class TimeCasts:
             if not any(part is operand for operand in operands):
                 self._operands.order_by(part)
         call = Call(self._binder, node, list(parts.values()), scope)
-        if any(marks(each.type) for each in operands):
+        if node["class"] == "CAST":
+            kind = self._operands.cast(call, operands[0])
+        elif any(origins_in(each.type) for each in operands):
             kind = self._operands.apply(call, operands)
         else:
             kind = call.type() or self._operands.type_nulls(call, operands)
-        self._times.mixed.update(marks(kind))
+        self._times.mixed.update(origins_in(kind))
         return Typed(node, kind)
 
     def _lambda(self, call: Node, node: Node, list_type: str, scope: Scope) -> Typed:
@@ -227,7 +249,7 @@ class TimeCasts:
         items = names[: 2 if "reduce" in function_name(call) else 1]
         inner = self._binder.with_aliases(dict.fromkeys(items, list_type.removesuffix("[]")), Scope(scope))
         self._visit(node["expr"], inner)
-        self._times.times |= merged(list_type)
+        self._times.times |= all_origins(list_type)
         return Typed(node, "")
 
     def _subquery(self, node: Node, scope: Scope) -> str:
@@ -238,7 +260,7 @@ class TimeCasts:
             value = self._visit(node["child"], scope)
             if len(kinds) > 1:
                 self._times.match(value.type, *kinds, "")
-            elif merged(value.type, *kinds):
+            elif all_origins(value.type, *kinds):
                 outer = self._syntax.select("SELECT #1 FROM (SELECT 1)")
                 outer["from_table"]["subquery"]["node"] = node["subquery"]["node"]
                 node["subquery"]["node"] = outer
@@ -249,6 +271,15 @@ class TimeCasts:
 
 def _calls(tree: Node | None, names: re.Pattern[str]) -> bool:
     return any(names.fullmatch(each.get("function_name", "").lower()) for each in nodes(tree))
+
+
+def _is_position_or_all(key: Node) -> bool:
+    is_all = key["class"] == "STAR" and not key["expr"]  # With an expression, it is COLUMNS.
+    return is_all or key["class"] in ("CONSTANT", "POSITIONAL_REFERENCE")
+
+
+def _row_parts(node: Node) -> list[Node]:
+    return syntax.operands(node) if function_name(node) == "row" else [node]
 
 
 def _groups_by_all(query: Node) -> bool:

@@ -1,7 +1,7 @@
 """Gives the text fields that hold only ISO times a type of their own, and chooses the types of their columns.
 
-While a statement is bound, such a field has a *mark* as its type: a map that names the field. The binder
-carries it through aliases, subqueries, joins, lists and structs, and merges marks as it would merge types.
+While a statement is bound, such a field has a tagged type: a map whose type names the field, its origin.
+The binder carries that through aliases, subqueries, joins, lists and structs, and merges the origins.
 
 When the statement runs, the field is the text that was written, with a cast wherever it means an instant.
 No cast fits in a *key*, such as those of DISTINCT, GROUP BY, UNION and USING. So a key's field is one of
@@ -29,14 +29,14 @@ from rivven_client.tables.fields import TableField, fields_of
 from rivven_client.tables.syntax import literal, quoted
 from rivven_client.tables.topic import TopicTable
 
-Mark: TypeAlias = frozenset[str]
+Origins: TypeAlias = frozenset[str]
 """Where an expression's values come from: the labels of fields, OTHER_TIME and OTHER_TEXT."""
 NULL = '"NULL"'
 """The SQL type of a field that is always null."""
 OTHER_TIME, OTHER_TEXT = "other_time", "other_text"
 
-_TAG = f"time_{secrets.token_hex(8)}"  # No field's name can imitate a mark.
-_MARK = re.compile(rf"MAP\(BOOLEAN, STRUCT\({_TAG} BOOLEAN, ([\w, ]+)\)\)")
+_TAG = f"time_{secrets.token_hex(8)}"  # No field's name can imitate the tag.
+_TAGGED = re.compile(rf"MAP\(BOOLEAN, STRUCT\({_TAG} BOOLEAN, ([\w, ]+)\)\)")
 _EQUAL_ALIKE = "SELECT count(DISTINCT t) = count(DISTINCT t::TIMESTAMPTZ) FROM ({})"
 _ORDERED_ALIKE = """
     SELECT count(*) = 0 FROM (
@@ -45,29 +45,29 @@ _ORDERED_ALIKE = """
 """
 
 
-def marks(kind: str) -> list[Mark]:
-    """Returns the marks in an SQL type, which may be a list or a struct."""
-    return [_members(each) for each in _MARK.finditer(kind)]
+def origins_in(kind: str) -> list[Origins]:
+    """Returns the origins of each tagged type in an SQL type, which may be a list or a struct."""
+    return [_members(each) for each in _TAGGED.finditer(kind)]
 
 
-def _members(found: re.Match[str]) -> Mark:
+def _members(found: re.Match[str]) -> Origins:
     return frozenset(each.split()[0] for each in found[1].split(","))
 
 
-def merged(*kinds: str) -> Mark:
-    return frozenset[str]().union(*(mark for kind in kinds for mark in marks(kind)))
+def all_origins(*kinds: str) -> Origins:
+    return frozenset[str]().union(*(origins for kind in kinds for origins in origins_in(kind)))
 
 
-def is_mark(kind: str) -> bool:
-    return bool(_MARK.fullmatch(kind))
+def is_tagged(kind: str) -> bool:
+    return bool(_TAGGED.fullmatch(kind))
 
 
 def text_type(kind: str) -> str:
-    return _MARK.sub("VARCHAR", kind)
+    return _TAGGED.sub("VARCHAR", kind)
 
 
-def mark_type(mark: Iterable[str]) -> str:
-    members = ", ".join(f"{each} BOOLEAN" for each in (_TAG, *sorted(mark)))
+def tagged_type(origins: Iterable[str]) -> str:
+    members = ", ".join(f"{each} BOOLEAN" for each in (_TAG, *sorted(origins)))
     return f"MAP(BOOLEAN, STRUCT({members}))"
 
 
@@ -82,52 +82,53 @@ class TimeFields:
         """The fields whose text is needed."""
         self.times: set[str] = set()
         """The fields that become columns of times, unless their text is needed."""
-        self.mixed: set[Mark] = set()
+        self.mixed: set[Origins] = set()
         """The fields that meet in one expression, and so need one type."""
-        self._keys: set[tuple[Mark, bool]] = set()
-        self.doubts: dict[TableField, str] = {}
+        self._keys: set[tuple[Origins, bool]] = set()
+        self.warnings: dict[TableField, str] = {}
 
     def __bool__(self) -> bool:
         return bool(self._fields)
 
-    def fields(self, mark: Mark) -> list[TableField]:
-        return [self._fields[label] for label in sorted(mark & self.all)]
+    def fields(self, origins: Origins) -> list[TableField]:
+        return [self._fields[label] for label in sorted(origins & self.all)]
 
-    def are_dates(self, mark: Mark) -> bool:
-        return all(each.is_date for each in self.fields(mark))
+    def are_dates(self, origins: Origins) -> bool:
+        return all(each.is_date for each in self.fields(origins))
 
-    def are_alike(self, mark: Mark) -> bool:
+    def have_one_format(self, origins: Origins) -> bool:
         """Whether all values have one format and offset, so that their texts compare as their instants do."""
         return (
-            mark <= self.all and len({form for each in self.fields(mark) for form in each.tally.forms}) == 1
+            origins <= self.all
+            and len({form for each in self.fields(origins) for form in each.tally.forms}) == 1
         )
 
     def instant_type(self, kind: str) -> str:
-        return _MARK.sub(lambda each: "DATE" if self.are_dates(_members(each)) else "TIMESTAMPTZ", kind)
+        return _TAGGED.sub(lambda each: "DATE" if self.are_dates(_members(each)) else "TIMESTAMPTZ", kind)
 
-    def add_key(self, mark: Mark, *, ordered: bool) -> None:
-        if mark & self.all and not self.are_alike(mark):
-            self.times |= mark
-            self.mixed.add(mark)
-            self._keys.add((mark, ordered))
+    def add_key(self, origins: Origins, *, ordered: bool) -> None:
+        if origins & self.all and not self.have_one_format(origins):
+            self.times |= origins
+            self.mixed.add(origins)
+            self._keys.add((origins, ordered))
 
     def add_keys(self, kind: str, *, ordered: bool = False) -> None:
-        for mark in marks(kind):
-            self.add_key(mark, ordered=ordered)
+        for origins in origins_in(kind):
+            self.add_key(origins, ordered=ordered)
 
     def match(self, *kinds: str, keyed: bool = True, ordered: bool = False) -> None:
         """Notes that values of these types meet where no cast fits."""
-        mark = merged(*kinds)
-        self.mixed.add(mark)
-        if not all(marks(kind) or kind == NULL for kind in kinds):
-            mark |= {OTHER_TIME}
-        if keyed or OTHER_TIME in mark:
-            self.add_key(mark, ordered=ordered)
+        origins = all_origins(*kinds)
+        self.mixed.add(origins)
+        if not all(origins_in(kind) or kind == NULL for kind in kinds):
+            origins |= {OTHER_TIME}
+        if keyed or OTHER_TIME in origins:
+            self.add_key(origins, ordered=ordered)
 
-    def doubt(self, mark: Mark, why: str) -> None:
-        self.doubts |= dict.fromkeys(self.fields(mark), f"{TIMES_AS_TEXT}: {why}")
+    def warn(self, origins: Origins, why: str) -> None:
+        self.warnings |= dict.fromkeys(self.fields(origins), f"{TIMES_AS_TEXT}: {why}")
 
-    def marked_types(self, table: TopicTable) -> dict[Path, Type]:
+    def tagged_types(self, table: TopicTable) -> dict[Path, Type]:
         return {
             field.path: pa.map_(pa.bool_(), pa.struct([(_TAG, pa.bool_()), (label, pa.bool_())]))
             for label, field in self._fields.items()
@@ -138,22 +139,24 @@ class TimeFields:
         own = [each for each in self.fields(self._typed()) if each.table is table]
         return {each.path: pa.date32() if each.is_date else columns.TIME for each in own}
 
-    def _typed(self) -> Mark:
+    def _typed(self) -> Origins:
         return self._with_mixed(self.times) - self._with_mixed(self.texts)
 
-    def _with_mixed(self, labels: set[str]) -> Mark:
+    def _with_mixed(self, labels: set[str]) -> Origins:
         found = self.all & labels
-        while more := [mark for mark in self.mixed if mark & found and not mark & self.all <= found]:
+        while more := [
+            origins for origins in self.mixed if origins & found and not origins & self.all <= found
+        ]:
             found = self.all & found.union(*more)
         return found
 
     def check_keys(self, database: Any) -> None:
         """Raises WrongArgument if a key that stays text would compare differently from its instants."""
         typed = self._typed()
-        for mark, ordered in self._keys:
-            if mark & typed:
+        for origins, ordered in self._keys:
+            if origins & typed:
                 continue
-            fields = self.fields(mark)
+            fields = self.fields(origins)
             values = " UNION ALL ".join(map(_select_values, fields))
             check = (_ORDERED_ALIKE if ordered else _EQUAL_ALIKE).format(values)
             if database.execute(check).fetchall() != [(True,)]:
@@ -162,8 +165,8 @@ class TimeFields:
                     f"{field.table.topic}: {field} is used as text, and also {doing}, where its texts "
                     f"and its times disagree; there, write {field}::TIMESTAMPTZ or {field}::TEXT"
                 )
-            if not mark <= self.all:  # The scan has not seen the other values.
-                self.doubt(mark, "the query also uses it as text; cast it to TIMESTAMPTZ")
+            if not origins <= self.all:  # The scan has not seen the other values.
+                self.warn(origins, "the query also uses it as text; cast it to TIMESTAMPTZ")
 
 
 def _select_values(field: TableField) -> str:

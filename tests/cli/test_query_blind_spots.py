@@ -39,6 +39,8 @@ def test_sealed_field_is_named_if_the_query_reads_it(site, capsys, tmp_path):
     assert said in capsys.readouterr().err
     assert said in warned(site, "SELECT who FROM people")
     assert said in warned(site, "FROM people")
+    assert said in warned(site, "SELECT count(*) FROM people p WHERE to_json(p) LIKE '%Ann%'")
+    assert said in warned(site, "SELECT n FROM people WHERE COLUMNS('^w')::TEXT LIKE '%Ann%'")
     assert said in warned(site, "SELECT value FROM people", raw=True)
     assert warned(site, "SELECT n, who.city FROM people") == ""
 

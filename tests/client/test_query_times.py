@@ -6,7 +6,7 @@ import pytest
 
 from rivven_client import JSON, Query, Refused, sync
 
-pytestmark = [pytest.mark.slow, pytest.mark.rivven(topics=["trips", "twins"])]
+pytestmark = [pytest.mark.slow, pytest.mark.rivven(topics=["trips", "twins", "odd"])]
 
 # 08:00, 11:00 and 12:30 in UTC. As text they sort the other way round.
 TIMES = ["2026-03-27T13:00:00+05:00", "2026-03-27T11:00:00Z", "2026-03-27T09:30:00-03:00"]
@@ -24,6 +24,8 @@ def login(rivven_broker_module):
             producer.send("trips", {"n": n, "ts": time, "day": day, "late": late, "stop": stop, "l": [time]})
         for time in TWINS:
             producer.send("twins", {"ts": time, "stops": [{"t": time}]})
+        for time in TIMES[0], "n/a":
+            producer.send("odd", {"ts": time}, key=time, headers={"at": time})
     return login
 
 
@@ -79,12 +81,38 @@ def test_time_keeps_its_instant_and_its_text_through_what_hands_it_on(login, sou
         ("SELECT count(DISTINCT ts) FROM twins WHERE ts LIKE '2026%'", [1]),
         ("SELECT DISTINCT ts FROM twins", [FIRST]),
         ("SELECT DISTINCT ts::TEXT FROM twins ORDER BY 1 DESC", TWINS),
+        ("SELECT n FROM trips WHERE COLUMNS('^ts$') < '2026-03-27T09:00Z'", [0]),
+        ("SELECT n FROM trips ORDER BY COLUMNS('^ts$')", [0, 1, 2]),
+        ("SELECT n FROM trips ORDER BY json_extract_string(stop, '$.t')", [0, 1, 2]),
+        ("SELECT n FROM trips ORDER BY {a: stop}->'a'->>'t'", [0, 1, 2]),
+        ("SELECT n FROM trips WHERE (ts, n) > ('2026-03-27T08:00:00Z', 0)", [1, 2]),
+        ("SELECT [x FOR x IN l IF x LIKE '%+%'] FROM trips", [TIMES[:1], [], []]),
+        ("SELECT list_aggregate(l, 'string_agg') FROM trips", TIMES),
+        (f'SELECT "{TIMES[0]}" FROM (PIVOT (SELECT ts FROM twins) ON ts IN ({TIMES[0]!r}))', [2]),
+        ("SELECT hour(ts::TIMESTAMP_NS) FROM trips", [8, 11, 12]),
         ("SELECT left(greatest(day, day), 7) FROM trips LIMIT 1", ["2026-03"]),
         ("SELECT left(max(coalesce(late, ts)), 13) FROM trips", [TIMES[2][:13]]),
     ],
 )
 def test_times_are_compared_ordered_and_grouped_by_their_instants(login, sql, expected):
     assert answer(login, sql) == (expected, [])
+
+
+@pytest.mark.parametrize("text", ["ts", "_key", "_headers['at']", "COLUMNS('^ts$')", "trim(ts)"])
+def test_cast_to_timestamp_applies_the_offset_in_text_that_is_no_time_field(login, text):
+    assert answer(login, f"SELECT hour(try_cast({text} AS TIMESTAMP)) FROM odd")[0] == [8, None]
+
+
+@pytest.mark.parametrize(
+    ("sql", "said"),
+    [
+        ("SELECT try_cast(ts AS DATE) FROM odd", "odd: ts has offsets, and ::DATE gives the day as written"),
+        ("SELECT arg_max(_offset, ts) FROM odd", "odd: ts has times, but compares as text"),
+        ("UNPIVOT (SELECT day, 'x' AS x FROM trips) ON day, x", "trips: day has times, but compares as text"),
+    ],
+)
+def test_times_that_stay_text_are_warned_of(login, sql, said):
+    assert said in "".join(answer(login, sql)[1])
 
 
 def test_times_are_compared_with_a_list_parameter_by_their_instants(login):
