@@ -83,12 +83,13 @@ class Uses:
             self._visit(item, How.COMPARED if every or renamed or str(position) in positions else how)
         for each in others:
             if each["class"] != "STAR" or each["expr"]:  # A bare star is ORDER BY ALL.
-                starred |= syntax.contains_class(each, "STAR")
+                starred |= syntax.contains_class(each, *_UNNAMED)
                 self._visit(each, How.COMPARED)
         self._visit_table(node["from_table"], starred)
 
     def _visit_table(self, node: Node, starred: bool) -> None:
         renamed = bool(node.get("column_name_alias"))
+        starred |= syntax.contains_class(node.get("condition"), *_UNNAMED)
         if node.get("ref_type") == "NATURAL" or node["type"] == "PIVOT" or (renamed and "table_name" in node):
             starred = True
             self.stars.add(How.COMPARED)

@@ -82,6 +82,7 @@ def test_time_keeps_its_instant_and_its_text_through_what_hands_it_on(login, sou
         ("SELECT DISTINCT ts FROM twins", [FIRST]),
         ("SELECT DISTINCT ts::TEXT FROM twins ORDER BY 1 DESC", TWINS),
         ("SELECT n FROM trips WHERE COLUMNS('^ts$') < '2026-03-27T09:00Z'", [0]),
+        ("SELECT n FROM trips WHERE #2 < '2026-03-27T09:00Z'", [0]),
         ("SELECT n FROM trips ORDER BY COLUMNS('^ts$')", [0, 1, 2]),
         ("SELECT n FROM trips ORDER BY json_extract_string(stop, '$.t')", [0, 1, 2]),
         ("SELECT n FROM trips ORDER BY {a: stop}->'a'->>'t'", [0, 1, 2]),
