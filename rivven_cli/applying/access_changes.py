@@ -116,6 +116,8 @@ class AccessChanges:
 
     def _is_denied(self, principals: Sequence[str], exposure: Exposure) -> bool:
         """Whether a Deny ACL or a policy may keep one of these roles or groups from what is exposed."""
+        if self._site.tenant:  # The operator's policies apply there too, and a tenant cannot read them.
+            return True
         denied = [acl.principal for acl in self._denials if exposure.concerns_acl(acl)]
         for principal in principals:
             kind, _, name = principal.partition(":")
@@ -133,7 +135,7 @@ class AccessChanges:
 
     @cached_property
     def _forbidding_policies(self) -> list[str]:
-        policies = () if self._site.tenant else rest.list_policies(self._site.api)
+        policies = rest.list_policies(self._site.api)
         return [each["text"] for each in policies if each["effect"] == "forbid"]
 
     @cached_property

@@ -207,6 +207,21 @@ def test_role_is_refused_only_if_it_would_have_to_change_both_before_and_after_t
     assert steps(rivven, renamed, own) == ["create rule", "delete rule", "change role"]
 
 
+def test_new_member_in_a_tenant_may_lose_access_by_a_hidden_policy(broker, rivven, topic):
+    def file(covered, *members):
+        role = {"name": topic, "permissions": [], "members": list(members)}
+        return {"rules": [mask(topic, covered, when="read", fields=["email"])], "roles": [role]}
+
+    in_tenant = replace(rivven, account=make_tenant(broker, "globex").account(None))
+    for terminal in (rivven, in_tenant):
+        apply(terminal, file(topic))
+    moved = file(f"{topic}a", "group:interns")
+    assert steps(rivven, moved) == ["change rule", "create member"]
+    assert "take access away first" in apply(in_tenant, moved, code=Exit.REFUSED).err
+    assert steps(in_tenant, file(topic, "group:interns")) == ["create member"]
+    assert steps(in_tenant, moved) == ["change rule"]
+
+
 def test_schemas_go_to_both_sides_of_the_rules(rivven, topic):
     def file(fields, selected, other_fields, other_selected):
         other = f"{topic}a"
