@@ -266,6 +266,8 @@ class Capture:
     def _check_first_changes(self, table: SourceTable) -> None:
         """Says so if a table that is followed from now on, without a snapshot, has missed changes."""
         name = table.name
+        if not self._reading.topics[name].is_unused:
+            self._followed.mark_stale(name, "they are from before the source followed this table")
         if self._settings.names_outright(name) and name not in self._status.stopped_tables:
             return  # An operator has added it, and wants no earlier rows.
         if may_lack_first_changes(self._catalog, table, self._publication, self._position.passed_oid):
@@ -673,9 +675,13 @@ class Capture:
         if commit < followed.lsn:
             return
         if op == "t":
-            followed.truncated = [*followed.truncated, txid][-_TRUNCATES_KEPT:]
+            if txid not in followed.truncated:
+                followed.truncated = [*followed.truncated, txid][-_TRUNCATES_KEPT:]
             if self._settings.skip_truncates:
                 return
+        elif table.partitioned and txid in followed.truncated and not self._settings.skip_truncates:
+            # The transaction can now truncate a partition again in place, which leaves no trace at all.
+            followed.truncated.remove(txid)
         if oid not in self._writers:
             # After a gap, the topic gets nothing until the snapshot that closes it.
             self._writers[oid] = None if followed.stale == MISSED else self._writer(table, txid)

@@ -34,6 +34,7 @@ class Flaw(StrEnum):
     UNREPAIRED = "unrepaired"
     EMPTIED = "emptied"
     LATE = "late"
+    KEYLESS = "keyless"
 
 
 _LINES: Final[dict[str, str]] = {
@@ -43,6 +44,8 @@ _LINES: Final[dict[str, str]] = {
     Flaw.SHARED: _NOT_DELETED + ", because {topic} has records that may be another source's; "
     "if they are not, {detail}",
     Flaw.TOKENS: _NOT_DELETED + ", because the broker stores its keys as tokens; " + NEW_TOPIC,
+    Flaw.KEYLESS: "the last snapshot of {table} could not remove the older rows without a key from {topic}, "
+    "so a replay repeats them; turn `skip_truncates` off, and " + NEW_LABEL,
     Flaw.RENAMED: "older records in {topic} have a column of {table} under another name; " + NEW_LABEL,
     Flaw.DEFAULT: "older records in {topic} lack the default of a new column of {table}; " + NEW_LABEL,
     Flaw.REPARTITIONED: "{topic} got more partitions, so the records of a row of {table} have lost their "

@@ -68,7 +68,8 @@ class FollowedTable(msgspec.Struct):
     masked: dict[int, str] = {}
     """The names of the columns that `MaskField` selects, by their `attnum`."""
     known: set[str] = set()
-    """All column names that the table has had since a mask first applied to one of its columns."""
+    """All column names that the table has had since a mask first applied to one of its columns, or since it
+    first had a generated column in a source with masks. Generated columns that are left out do not count."""
     topic: str = ""
     membership: str = ""
     """The fingerprint of the table's place in the publication, from `Database.membership`."""
@@ -84,7 +85,10 @@ class FollowedTable(msgspec.Struct):
     """A PostgreSQL transaction id below which all transactions had ended when the table's partitions
     (`leaves`) were read from the catalog."""
     truncated: list[int] = []
-    """The ids of the most recent transactions whose TRUNCATE of this table was seen in the stream."""
+    """The ids of the most recent transactions whose TRUNCATE of this table was seen in the stream.
+
+    A transaction that has written to a partitioned table afterwards is left out.
+    """
     stale: str = ""
     """Why the table needs a new snapshot. Empty if it needs none."""
     requests: list[str] = []

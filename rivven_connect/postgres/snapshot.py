@@ -165,16 +165,20 @@ class Snapshot:
 
             if table.key and not has_tokens and _has_any(keys, "key <> x''"):
                 self._reader.read(table, keep, only_key=True)
-            if _has_any(keys, "ours and key = x''") and not self._settings.skip_truncates:
-                self._outbox.send(topic, envelope.records("t", None, None, *self._origin))
+            flaws: dict[str, str] = {}
+            if _has_any(keys, "ours and key = x''"):
+                if self._settings.skip_truncates:
+                    flaws[Flaw.KEYLESS] = ""
+                else:
+                    self._outbox.send(topic, envelope.records("t", None, None, *self._origin))
             if has_tokens:  # A deletion would be stored under the token of a token.
-                return {} if past.is_replaced else {Flaw.TOKENS: ""}
+                return flaws if past.is_replaced else flaws | {Flaw.TOKENS: ""}
             for key, partition in keys.execute("select key, part from live where ours and key <> x''"):
                 self._outbox.send(topic, envelope.deletion_of(key, *self._origin), partition=partition)
                 sent()
             if _has_any(keys, "not ours"):
-                return {Flaw.SHARED: NEW_LABEL if past.is_first else NEW_TOPIC}
-        return {}
+                flaws[Flaw.SHARED] = NEW_LABEL if past.is_first else NEW_TOPIC
+        return flaws
 
     def _load_keys(self, topic: str, past: TopicPast, keys: sqlite3.Connection) -> None:
         """Loads the topic's live keys. The empty key stands for keyless rows, which a truncate removes."""

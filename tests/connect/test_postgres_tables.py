@@ -26,6 +26,12 @@ def postgres():
 
 
 @pytest.fixture(scope="module")
+def postgres_18():
+    with Postgres(version_18=True) as server:
+        yield server
+
+
+@pytest.fixture(scope="module")
 def broker(tmp_path_factory):
     settings = {"auto.create.topics.enable": False, "num.partitions": 1}
     with PlainLoginBroker(tmp_path_factory.mktemp("broker"), settings=settings).unharmed() as started:
@@ -254,6 +260,8 @@ def test_without_snapshots_the_source_names_a_table_whose_first_changes_it_lacks
         shop.sql("insert into notes values (3)")
         assert operations(shop, 3, "notes") == [("c", 3)]
         assert late_tables(shop, warnings) == {"public.notes"}
+    with shop.streaming("*", snapshot="never", **options):
+        has_doubt(shop, "may lack the changes")
 
 
 @pytest.mark.nightly_variants
@@ -269,3 +277,62 @@ def test_rewrite_in_the_transaction_of_a_truncate_gets_a_snapshot(shop, rest):
     with shop.streaming("counts", publication="p"):
         shop.sql(f"truncate counts; insert into counts values (1, 1); {rest}")
         shop.agrees("counts")
+
+
+def has_doubt(shop, words, table="public.notes"):
+    wait(shop, lambda: words in " ".join(shop.status.doubts.get(table, ())))
+
+
+@pytest.mark.nightly_variants
+@pytest.mark.parametrize("rest", ["", "insert into events values (2)"])
+def test_partition_that_is_truncated_again_in_the_transaction_of_its_table_gets_a_snapshot(shop, rest):
+    shop.sql("create table events (id int primary key) partition by list (id)")
+    shop.sql("create table part partition of events default")
+    with shop.streaming("events"):
+        shop.sql(f"truncate events; insert into events values (1); truncate part; {rest}")
+        shop.sql("insert into events values (3)")
+        shop.read(3, "events")
+        shop.agrees("events")
+
+
+@pytest.mark.nightly
+def test_without_snapshots_the_source_names_the_rows_of_an_earlier_table_in_a_topic(shop, warnings):
+    shop.sql("create publication p for all tables")
+    options = {"snapshot": "never", "publication": "p"}
+    with shop.streaming("*", **options):
+        shop.sql(NOTES)
+        shop.read(2, "notes")
+        shop.sql("drop table notes")
+        orders_go_on(shop)
+    shop.stream("orders", **options)
+    shop.sql("create table notes (id int primary key)")
+    with shop.streaming("*", **options):
+        has_doubt(shop, "from before the source followed")
+    with shop.streaming("*", resnapshot={"notes": 1}, **options):
+        shop.agrees("notes")
+
+
+@pytest.mark.nightly
+def test_snapshot_that_may_not_truncate_names_the_rows_without_a_key_that_it_repeats(shop):
+    shop.sql("create table notes (id int); alter table notes replica identity full")
+    shop.sql("insert into notes values (1)")
+    with shop.streaming("notes", skip_truncates=True):
+        shop.sql("alter table notes alter id type bigint")
+        has_doubt(shop, "`skip_truncates`")
+    with shop.streaming("notes", resnapshot={"notes": 1}):
+        shop.agrees("notes")
+        wait(shop, lambda: "skip_truncates" not in str(shop.status.doubts))
+
+
+@pytest.mark.nightly
+@pytest.mark.parametrize("migration", ["drop table people", "alter table people drop contact"])
+def test_generated_column_that_is_gone_reveals_no_masked_field_of_a_document(postgres_18, broker, migration):
+    shop = Shop(postgres_18, broker)
+    contact = "contact text generated always as (profile ->> 'note') stored"
+    shop.sql(f"create table people (id int primary key, profile jsonb, {contact})")
+    transforms = [{"type": "MaskField", "config": {"fields": ["note"]}}]
+    shop.stream("*", transforms=transforms)
+    shop.sql("""insert into people values (1, '{"note": "private"}')""")
+    shop.sql(migration)
+    with shop.streaming("*", transforms=transforms):
+        assert "private" not in str(shop.read(1, "people"))
