@@ -30,5 +30,7 @@ compile tests/deployment/testcontainers/requirements.lock tests/deployment/testc
     site=tests/client/django_site
     compile $site/requirements.lock client/pyproject.toml $site/requirements.in --extra django -c requirements/dev.lock
 )
+bridge=tests/features/rest/bridge_client
+compile $bridge/requirements.lock $bridge/requirements.in
 compile benches/queues/requirements.lock benches/queues/requirements.in
 python3 tools/wheels.py

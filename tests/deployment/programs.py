@@ -4,9 +4,11 @@ from __future__ import annotations
 
 import fcntl
 import functools
+import hashlib
 import os
 import shutil
 import subprocess
+import sys
 from pathlib import Path
 
 import pytest
@@ -50,6 +52,18 @@ def program(name):
     if found := shutil.which(name):
         return found
     return next(installed(name if name in SOURCES else "prometheus").glob(f"**/bin/{name}"))
+
+
+def python_with_lock(name, lock, python=sys.executable):
+    """The Python of an environment that holds the packages of `lock`, whatever versions the project has."""
+
+    def make_environment(folder):
+        run(python, "-m", "venv", folder)
+        pip = [folder / "bin/python", "-m", "pip", "--disable-pip-version-check"]
+        run(*pip, "install", "--require-hashes", "--no-deps", "--no-compile", "-r", lock)
+
+    version = hashlib.sha256(lock.read_bytes()).hexdigest()[:12]
+    return installed(f"{name}-{version}", install=make_environment) / "bin/python"
 
 
 def installed(name, cache=CACHE, install=None):
