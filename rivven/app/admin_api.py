@@ -29,6 +29,7 @@ from rivven.core.start_failures import ExitCode, StartFailed, address_failure
 from rivven.http.admin.server import AdminServer
 from rivven.http.admin.services import AdminServices, AuditServices, BrokerView, ListenerView
 from rivven.http.public_urls import PublicUrl
+from rivven.http.remote_endpoint import ADMIN_LISTENER, REST_LISTENER
 from rivven.identity.authenticator import CERTIFICATE_MECHANISM
 from rivven.identity.dev_profile import DEV_DIRECTORY, console_lines, write_admin_file
 from rivven.identity.first_admin import DEV_ADMIN
@@ -51,7 +52,7 @@ _log = logging.getLogger("rivven.http")
 
 
 class Administration:
-    """The Admin API and registry servers. Runs on the event loop; idle if neither is configured."""
+    """The servers of the Admin API, the registry and `rest.bind`, on the event loop. Each is optional."""
 
     def __init__(self, s: Services, features: Features) -> None:
         self._services, self._features = s, features
@@ -66,12 +67,15 @@ class Administration:
         self._registry_server: AdminServer | None = None
         self.registry_address = ""
         """The bound address of ``schema_registry.bind``; empty if unset or without the extra `registry`."""
+        self._rest_server: AdminServer | None = None
+        self.rest_address = ""
+        """The bound address of ``rest.bind``; empty if there is none."""
         self.address = ""
         """The Admin API's bound address; empty before `bind` and without an Admin API."""
         s.on_stop(Stage.CONNECTIONS, self._close)
 
     def bind(self) -> None:
-        """Bind the ports of the Admin API and the schema registry. Raises StartFailed."""
+        """Bind the HTTP ports. Raises StartFailed."""
         settings = self._config.admin
         if settings is not None and settings.enabled:
             self._server, self.address = _bind_server("admin", settings.bind)
@@ -87,6 +91,12 @@ class Administration:
                     "schema_registry.bind: no schema can be registered without the extra `registry`: %s",
                     how_to_install("registry"),
                 )
+        if (bind := self._config.rest.served_bind) is not None:
+            self._rest_server, self.rest_address = _bind_server("rest", bind, REST_LISTENER)
+
+    @property
+    def _servers(self) -> list[AdminServer]:
+        return [server for server in (self._server, self._registry_server, self._rest_server) if server]
 
     @property
     def url(self) -> str:
@@ -118,6 +128,10 @@ class Administration:
             names = self._config.admin_host_headers | self._config.schema_registry.own_names
             networks = _allowed_networks(self._config, of_admins=False)
             self._open_server(self._registry_server, partial(self._build_registry, names), networks)
+        if self._rest_server is not None:
+            names = self._config.admin_host_headers | self._config.rest.own_names
+            networks = _allowed_networks(self._config, of_admins=False)
+            self._open_server(self._rest_server, partial(self._build_rest, names, own_port=True), networks)
         if self._server is None:
             return
         services = self._admin_services
@@ -216,12 +230,12 @@ class Administration:
 
     async def start(self) -> None:
         """Serve HTTP. Called after the Kafka listeners accept, so that imports do not delay them."""
-        for server in filter(None, (self._server, self._registry_server)):
+        for server in self._servers:
             await server.start()
 
     async def _close(self) -> None:
         """Stop the HTTP servers, then close the registry, the console and the relay."""
-        for server in filter(None, (self._server, self._registry_server)):
+        for server in self._servers:
             await server.stop()
         await self._features.registry.close()
         if self._console is not None:
@@ -272,7 +286,7 @@ class Administration:
                     result=FAILURE,
                     reason=reason,
                     client_ip=host,
-                    listener="admin",
+                    listener=server.name,
                     mechanism=CERTIFICATE_MECHANISM,
                 )
             )
@@ -284,7 +298,7 @@ class Administration:
         """Build the Admin API. Call this on a thread, because it imports the routes and their models."""
         from rivven.app.routes import all_routes
         from rivven.http.admin.application import build_application
-        from rivven.http.admin.lazy_mount import REGISTRY_ROOT, LateMount
+        from rivven.http.admin.lazy_mount import REGISTRY_ROOT, REST_ROOT, LateMount
         from rivven.http.admin.openapi_route import OpenApiDocument
 
         document, names = OpenApiDocument(), self._config.admin_host_headers
@@ -298,6 +312,7 @@ class Administration:
         api = build_application(
             rows, self._authentication_and_dispatch[1], document, names, __version__, console, answered
         )
+        api = LateMount(api, REST_ROOT, partial(self._build_rest, names, own_port=False))
         return LateMount(api, REGISTRY_ROOT, partial(self._build_registry, names))
 
     def _build_console(self, admin_rows: Sequence[AnyRoute], services: AdminServices) -> Console:
@@ -310,6 +325,23 @@ class Administration:
 
     def _build_registry(self, names: Collection[str]) -> AsgiApplication:
         return self._features.registry.application(self._authentication_and_dispatch[1], names)
+
+    def _build_rest(self, names: Collection[str], *, own_port: bool) -> AsgiApplication:
+        """Each port gets a dispatch of its own, so that its running requests take nobody else's room."""
+        from rivven.http.admin.dispatch import AdminDispatch
+
+        s = self._services
+        authentication, of_admins = self._authentication_and_dispatch
+        dispatch = AdminDispatch(
+            authentication,
+            Gate(s.chain, s.trail),
+            s.clock,
+            of_admins.isolation,
+            s.realms,
+            drawn_id=lambda: s.sessions.drawn_id(),
+            for_records=True,
+        )
+        return self._features.rest.application(dispatch, names, own_port=own_port)
 
     @cached_property
     def _authentication_and_dispatch(self) -> tuple[RequestAuthentication, AdminDispatch]:
@@ -335,8 +367,8 @@ class Administration:
         return authentication, dispatch
 
 
-def _bind_server(section: str, bind: str) -> tuple[AdminServer, str]:
-    server = AdminServer(bind)
+def _bind_server(section: str, bind: str, name: str = ADMIN_LISTENER) -> tuple[AdminServer, str]:
+    server = AdminServer(bind, name)
     try:
         return server, str(server.bind())
     except OSError as error:

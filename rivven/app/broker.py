@@ -274,6 +274,7 @@ class Broker:
             "metrics": self._metrics_address,
             "admin": self._administration.address,
             **({"schema_registry": own} if (own := self._administration.registry_address) else {}),
+            **({"rest": rest} if (rest := self._administration.rest_address) else {}),
             **({"peers": s.cluster.links.address} if s.cluster else {}),
             **({"rehearsal": True} if s.config.rehearsal else {}),
         }

@@ -51,7 +51,7 @@ def ensure_dev_certificates(config: Config, clock: Clock) -> None:
 
 def served_hosts(config: Config) -> set[str]:
     """The names and addresses under which clients reach a broker."""
-    hosts = set(config.admin_names | config.schema_registry.own_names)
+    hosts = set(config.admin_names | config.schema_registry.own_names | config.rest.own_names)
     for listener in config.listeners:
         if listener.by_server_name:
             hosts.add(f"*.{listener.advertised_address.host}")

@@ -1,4 +1,4 @@
-"""The sections `admin` and `schema_registry`: the HTTP listeners for what Kafka has no API for."""
+"""The sections `admin`, `schema_registry` and `rest`: the HTTP listeners for what Kafka has no API for."""
 
 from __future__ import annotations
 
@@ -23,6 +23,7 @@ Setting: admin.names."""
 _LOOPBACK_NAMES = ("localhost", "127.0.0.1", "::1")
 _HOST_NAME = re.compile(r"[a-z0-9]([a-z0-9.-]{0,251}[a-z0-9])?")
 _SUB_PATH = re.compile(r"(/[\w~-][\w.~-]*)*")
+_ORIGIN = re.compile(r"(?P<scheme>https?)://(?P<host>[a-z0-9.-]+|\[[0-9a-f:]+\])(:[1-9][0-9]{0,4})?")
 _ROUTE_ROOTS = ("console", "dry-run", "registry", "v1")
 
 NODE_PLACEHOLDER = "{node}"
@@ -88,7 +89,7 @@ class AdminConfig(Strict):
     trusted_proxies: TrustedProxies = Field(
         default=[],
         description="Networks of the HTTP proxies whose forwarded_header is trusted, here and on the "
-        "registry's port.",
+        "ports of schema_registry.bind and rest.bind.",
     )
     forwarded_header: Literal["x-forwarded-for", "forwarded"] = Field(
         default="x-forwarded-for",
@@ -182,6 +183,71 @@ class SchemaRegistryConfig(Strict):
     @classmethod
     def _are_host_names(cls, names: list[str]) -> list[str]:
         return _host_names(names)
+
+
+class RestConfig(Strict):
+    """Producing and reading records over HTTP: under /rest of the Admin API, and on an optional port."""
+
+    enabled: bool | None = Field(
+        default=None, description="Whether the routes are served; by default only on a loopback address."
+    )
+    bind: BindAddress | None = Field(
+        default=None, description="A listener for these routes alone, with the Admin API's TLS settings."
+    )
+    names: list[str] = Field(
+        default=[],
+        max_length=NAMES_MAX,
+        description="Host names that this listener accepts, besides the host of bind and the Admin API's names.",
+    )
+    allowed_origins: list[Text] = Field(
+        default=[],
+        max_length=NAMES_MAX,
+        description="Origins, such as https://shop.example.com, whose pages may call this listener with a "
+        "Bearer token.",
+    )
+
+    def serves_at(self, address: Address) -> bool:
+        """Whether to serve the routes there. By default only on loopback, so that no upgrade exposes them."""
+        return address.loopback if self.enabled is None else self.enabled
+
+    @property
+    def served_bind(self) -> str | None:
+        """`bind`, unless the routes are off."""
+        return None if self.enabled is False else self.bind
+
+    @property
+    def own_names(self) -> frozenset[str]:
+        bind = self.served_bind
+        return frozenset() if bind is None else _accepted_host_names(parse_bind(bind), self.names)
+
+    @field_validator("names")
+    @classmethod
+    def _are_host_names(cls, names: list[str]) -> list[str]:
+        return _host_names(names)
+
+    @field_validator("allowed_origins")
+    @classmethod
+    def _are_origins(cls, origins: list[str]) -> list[str]:
+        return [_origin(each) for each in origins]
+
+    @model_validator(mode="after")
+    def _check_bind(self) -> RestConfig:
+        if self.bind is None and (self.names or self.allowed_origins):
+            raise ValueError("names and allowed_origins have no effect without bind")
+        if self.served_bind is not None and not self.serves_at(parse_bind(self.served_bind)):
+            raise ValueError("bind is not a loopback address, so it needs `enabled: true`")
+        return self
+
+
+def _origin(text: str) -> str:
+    """Returns an origin as a browser spells it. Raises ValueError for anything else, such as a pattern."""
+    found = _ORIGIN.fullmatch(text.lower())
+    if found is None:
+        raise ValueError(
+            "an origin must have the form https://HOST or https://HOST:PORT, without a path or *"
+        )
+    _host_names([found["host"]])
+    return found[0].removesuffix(":443" if found["scheme"] == "https" else ":80")
 
 
 def _check_base_url(url: str) -> None:

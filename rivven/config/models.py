@@ -14,7 +14,7 @@ from typing import Any, Literal
 
 from pydantic import Field, SerializerFunctionWrapHandler, field_validator, model_serializer, model_validator
 
-from rivven.config.admin import AdminConfig, SchemaRegistryConfig
+from rivven.config.admin import AdminConfig, RestConfig, SchemaRegistryConfig
 from rivven.config.audit import AuditConfig
 from rivven.config.authentication import AuthConfig
 from rivven.config.authorization import AuthorizationConfig
@@ -157,6 +157,7 @@ class Config(Strict):
     schema_registry: SchemaRegistryConfig = Field(
         default=SchemaRegistryConfig(), description="The schema registry."
     )
+    rest: RestConfig = Field(default=RestConfig(), description="Records over HTTP.")
     metrics: MetricsConfig = Field(default=MetricsConfig(), description="Metrics and health.")
     tracing: TracingConfig = Field(default=TracingConfig(), description="OpenTelemetry traces of requests.")
     client_metrics: ClientMetricsConfig = Field(
@@ -258,8 +259,19 @@ class Config(Strict):
 
     @property
     def takes_http_logins(self) -> bool:
-        """Whether there is an Admin API, or a port of the registry, which has the same logins."""
-        return (self.admin is not None and self.admin.enabled) or self.schema_registry.bind is not None
+        """Whether there is an Admin API, or a port of the registry or for records, with the same logins."""
+        has_other_port = self.schema_registry.bind is not None or self.rest.served_bind is not None
+        return (self.admin is not None and self.admin.enabled) or has_other_port
+
+    @property
+    def serves_rest_with_admin(self) -> bool:
+        """Whether the Admin API's port serves records under /rest."""
+        return self.admin is not None and self.admin.enabled and self.rest.serves_at(self.admin.address)
+
+    @property
+    def serves_rest(self) -> bool:
+        """Whether any port serves records over HTTP."""
+        return self.serves_rest_with_admin or self.rest.served_bind is not None
 
     @property
     def insecure_warning(self) -> str | None:
@@ -334,6 +346,7 @@ class Config(Strict):
         self._check_issuers()
         self._check_admin_urls()
         self._check_sso()
+        self._check_rest()
         self._check_certificates()
         if self.metrics.enabled and not parse_bind(self.metrics.bind).loopback and not self.insecure:
             raise ValueError(
@@ -453,6 +466,18 @@ class Config(Strict):
             raise ValueError("admin.sso.issuer: is not among auth.oidc.issuers")
         if host not in self.admin_host_headers:
             raise ValueError(f"admin.sso.redirect_url: add {host} to admin.names")
+
+    def _check_rest(self) -> None:
+        if self.rest.enabled and not self.serves_rest:
+            raise ValueError("rest.enabled: the setting has no effect without the Admin API or rest.bind")
+        if self.rest.served_bind is None:
+            return
+        if not self.admin_callers_use_tls and not self.insecure:
+            raise ValueError("rest.bind: needs server.tls or admin.tls, or insecure: true at the top")
+        if self.rest.allowed_origins and not self.admin_callers_use_tls:
+            raise ValueError("rest.allowed_origins: needs server.tls or admin.tls, because pages send tokens")
+        if any(listener.name.lower() == "rest" for listener in self.listeners):
+            raise ValueError("rest.bind: policies call this port `rest`, so rename the listener of that name")
 
     def _check_certificates(self) -> None:
         switched_on = self.server.tls is not None and "enabled" in self.server.tls.model_fields_set

@@ -76,8 +76,8 @@ CONTENT: Final = {
 }
 
 OWN: Final = {
-    "": "data_dir node processes schema_registry metrics tracing client_metrics logging shutdown_timeout_secs"
-    " restart_check_interval_secs",
+    "": "data_dir node processes schema_registry rest metrics tracing client_metrics logging"
+    " shutdown_timeout_secs restart_check_interval_secs",
     "listeners.*": "bind advertised trusted_proxies",
     **dict.fromkeys(TLS_SECTIONS, "cert_path key_path key_password certificates sni"),
     "server": "tls_engine",

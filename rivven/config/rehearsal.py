@@ -85,6 +85,10 @@ def _listen_on_loopback(config: Config, settings: Settings, keeps_ports: bool) -
         }
     if config.schema_registry.bind is not None:
         settings["schema_registry"]["bind"] = local(config.schema_registry.bind)
+    rest = settings.setdefault("rest", {})
+    rest["enabled"] = config.serves_rest  # Its default depends on the address.
+    if config.rest.bind is not None:
+        rest["bind"] = local(config.rest.bind)
     settings.setdefault("metrics", {})["bind"] = local(config.metrics.bind)
 
 

@@ -9,6 +9,7 @@ from rivven.features.data_rules.start import DataRulesFeature
 from rivven.features.dead_letters.start import DeadLettersFeature
 from rivven.features.erasure.start import ErasureFeature
 from rivven.features.registry.start import RegistryFeature
+from rivven.features.rest.start import RestFeature
 from rivven.features.tenants.start import TenantsFeature
 from rivven.features.tiered_storage.start import TieredStorageFeature
 from rivven.features.transforms.start import TransformsFeature
@@ -27,3 +28,4 @@ class Features:
         self.dead_letters = DeadLettersFeature(s)
         self.erasure = ErasureFeature(s, lambda: self.tiered_storage.store)
         self.caches = CachesFeature(s, self.data_rules)
+        self.rest = RestFeature(s)

@@ -20,6 +20,9 @@ The check returns why the chain is no longer trusted, or None.
 
 SCOPE_KEY = "rivven.peer"
 
+ADMIN_LISTENER, REST_LISTENER = "admin", "rest"
+"""The names of the HTTP ports in policies and the audit log. The registry's port counts as the first."""
+
 
 @dataclass(slots=True)
 class HttpPeer:
@@ -36,6 +39,9 @@ class HttpPeer:
     still_trusted: Callable[[], str | None] = field(default=lambda: None, repr=False)
     take_slot: Callable[[Principal], str | None] = field(default=lambda _: None, repr=False, compare=False)
     proxied: bool = False
+    listener: str = ADMIN_LISTENER
+    carries_records: bool = False
+    """Whether it has asked for a route of `features.rest`. Such peers leave room for administrators."""
 
 
 def peer_in(scope: MutableMapping[str, Any]) -> HttpPeer:

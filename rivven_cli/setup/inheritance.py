@@ -87,7 +87,7 @@ def describe_outside_files(source: Source) -> Iterator[str]:
 
 
 def _is_address_key(key: str) -> bool:
-    return bool(re.fullmatch(r"(listeners\.\d+|admin|metrics|schema_registry)\.(bind|advertised)", key))
+    return bool(re.fullmatch(r"(listeners\.\d+|admin|metrics|schema_registry|rest)\.(bind|advertised)", key))
 
 
 def _inherited_names(source: Source) -> list[str]:

@@ -41,7 +41,7 @@ ISOLATED = {
     " security_protocol transport username",
     "cluster": "accepted_secret found join listener lost_disk secret tls",
     "listeners.*": "advertised bind",
-    "": "client_metrics metrics node processes schema_registry tracing",
+    "": "client_metrics metrics node processes rest schema_registry tracing",
     "storage.encryption": "file key_directory previous",
 }
 """The keys about one machine that `config.rehearsal` changes or removes."""

@@ -315,7 +315,7 @@ class ShippedBroker:
         return {name: _host_port(address) for name, address in self.ready["listeners"].items()}
 
     def _choose_ports(self) -> None:
-        places = [*self._config["listeners"], self._config.get("admin") or {}]
+        places = [*self._config["listeners"], *(self._config.get(key) or {} for key in ("admin", "rest"))]
         for place in places:
             host, _, port = str(place.get("bind", "")).rpartition(":")
             if port == "0":

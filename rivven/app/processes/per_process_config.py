@@ -75,6 +75,8 @@ def listen_addresses(config: Config) -> Iterator[tuple[str, str]]:
         yield "admin", config.admin.bind
     if config.schema_registry.bind is not None:
         yield "schema_registry", config.schema_registry.bind
+    if config.rest.served_bind is not None:
+        yield "rest", config.rest.served_bind
     if config.cluster is not None:
         yield "cluster", config.cluster.listener.bind
 
@@ -199,6 +201,8 @@ def _shift_ports(config: Config, settings: dict[str, Any], steps: int) -> None:
         sections.append(settings["admin"])
     if config.schema_registry.bind is not None:
         sections.append(settings["schema_registry"])
+    if config.rest.bind is not None:
+        sections.append(settings["rest"])
     for section in sections:
         for key in filter(section.get, ("bind", "advertised")):
             host, port = parse_bind(section[key])

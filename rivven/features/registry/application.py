@@ -10,7 +10,7 @@ import re
 from collections.abc import Collection, Mapping, Sequence
 from functools import partial
 from typing import Any
-from urllib.parse import parse_qs, unquote
+from urllib.parse import parse_qs
 
 from rivven.api.permissions import Filter, Reach
 from rivven.cluster.metadata.registry.records import (
@@ -33,6 +33,8 @@ from rivven.http.admin.request_checks import (
     Scope,
     Send,
     header_values,
+    send_response,
+    unquote_path,
 )
 from rivven.http.admin.routes import DRY_RUN_ROOT, AdminRequest, AnyRoute, Media, Raw, Route
 from rivven.http.remote_endpoint import peer_in
@@ -81,7 +83,7 @@ class RegistryApplication:
         except Problem as problem:
             await _send_error(problem, send)
         else:
-            await _send_response(
+            await send_response(
                 send, 200 if answer.body else 204, answer.body, media_type, [("x-request-id", request_id)]
             )
 
@@ -132,10 +134,10 @@ class RegistryApplication:
         if f"{path}/".startswith(f"{REGISTRY_ROOT}/"):
             path = path.removeprefix(REGISTRY_ROOT)
         if within := _IN_CONTEXT.fullmatch(path):
-            context, path = _normalize_context(_unquote_path(within[1])), within[2]
+            context, path = _normalize_context(unquote_path(within[1])), within[2]
         for pattern, row, route in self._routes:
             if row.method == method and (found := pattern.fullmatch(path)):
-                parameters = {name: _unquote_path(value) for name, value in found.groupdict().items()}
+                parameters = {name: unquote_path(value) for name, value in found.groupdict().items()}
                 if "context" in parameters:
                     context = _normalize_context(parameters["context"])
                 if "subject" in parameters:
@@ -221,13 +223,6 @@ async def _run_after_catch_up(row: RegistryRoute, request: RegistryRequest) -> A
     return await row.handler(request)
 
 
-def _unquote_path(text: str) -> str:
-    try:
-        return unquote(text, errors="strict")
-    except UnicodeDecodeError:
-        raise Problem(400, "a name in the path is not UTF-8") from None
-
-
 def _negotiate_media_type(accept: Sequence[str]) -> str:
     """Returns the supported media type that the `Accept` header prefers. Raises a 406 if none fits."""
     liked = []
@@ -266,14 +261,4 @@ async def _send_error(problem: Problem, send: Send) -> None:
     code = _CODES.get(problem.error) or _CODES.get(problem.status, problem.status)
     code = int(problem.error) if problem.error and problem.error.isdigit() else code
     body = _encode_json({"error_code": code, "message": problem.detail[:_MESSAGE_SHOWN]})
-    await _send_response(send, int(str(code)[:3]), body, MEDIA_TYPES[0], problem.headers)
-
-
-async def _send_response(
-    send: Send, status: int, body: bytes, media_type: str, more: Sequence[tuple[str, str]]
-) -> None:
-    content = [("content-type", media_type), ("content-length", str(len(body)))]
-    headers = [*content, *more] if body else more
-    encoded = [(name.lower().encode(), value.encode()) for name, value in headers]
-    await send({"type": "http.response.start", "status": status, "headers": encoded})
-    await send({"type": "http.response.body", "body": body})
+    await send_response(send, int(str(code)[:3]), body, MEDIA_TYPES[0], problem.headers)

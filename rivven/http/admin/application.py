@@ -33,6 +33,7 @@ from rivven.http.admin.request_checks import (
     Send,
     read_body,
     require_json,
+    unquote_path,
 )
 from rivven.http.admin.routes import DRY_RUN_ROOT, UNSAFE, AdminRequest, AnyRoute, Media, Raw
 from rivven.http.admin.validation import answer_json, validate_request
@@ -240,10 +241,7 @@ async def _admit_request(row: AnyRoute, admit: Admit, request: Request) -> Admin
         untyped = row.raw_body or _may_omit_content_type(row, request)
         types = ["application/json"] if untyped else headers.getlist("content-type")
         require_json(types, headers.getlist("content-encoding"))
-    try:
-        parameters = {name: unquote(value, errors="strict") for name, value in request.path_params.items()}
-    except UnicodeDecodeError:
-        raise Problem(400, "a name in the path is not UTF-8") from None
+    parameters = {name: unquote_path(value) for name, value in request.path_params.items()}
     return await admit(row, request, parameters)
 
 

@@ -182,7 +182,7 @@ class RequestAuthentication:
                 principal=principal_text(who.principal) if who else "",
                 reason=reason,
                 client_ip=peer.host,
-                listener="admin",
+                listener=peer.listener,
                 mechanism=mechanism,
                 details={"token_id": who.credential.token_id or None} if who else {},
             )

@@ -36,8 +36,6 @@ from rivven.rights.authorizer import Subject
 from rivven.text import truncate_text
 from rivven.types import ANONYMOUS, ResourceType
 
-LISTENER = "admin"
-
 REQUESTS_MAX = 512
 """The most running requests, including watches. A handler can outlive its connection.
 
@@ -45,10 +43,21 @@ Pool (Admin API and console): running requests and watches. Refusal: 429. Share:
 Kept in: http.admin.dispatch.
 """
 
+REST_REQUESTS_MAX = 384
+"""The most running requests for records on one port. They have a pool of their own, which is smaller than
+the number of handlers at which a port takes no more connections.
+
+Pool (Admin API and console): running requests that store or read records, on each port. Refusal: 429.
+Share: nine tenths. Kept in: http.admin.dispatch.
+"""
+
 CLIENT_ID_LENGTH_MAX = 128
 """How many characters of the User-Agent header serve as the client id in policies and the audit log."""
 
 _log = logging.getLogger("rivven.http")
+
+_numbers = count(1)
+"""Shared by all instances, so that no two requests get the same id."""
 
 RunHandler = Callable[[AnyRoute, AdminRequest], Awaitable[BaseModel | Raw | None]]
 """Runs a route's handler for an authorised request. `conditional_requests` adds its preconditions here."""
@@ -73,7 +82,9 @@ class AdminDispatch:
         run_handler: RunHandler = _run_plainly,
         *,
         listeners_select: bool = False,
+        for_records: bool = False,
     ) -> None:
+        self._for_records = for_records
         self._listeners_select = listeners_select
         self._run_handler = run_handler
         self._drawn_id = drawn_id
@@ -83,7 +94,6 @@ class AdminDispatch:
         self._gate = gate
         self._resolver = RealmResolver(gate, realms)
         self._clock = clock
-        self._numbers = count(1)
         self._turns = Scheduler()
         self._running = Ledger()
         self._started_ms = clock.now_ms()
@@ -99,7 +109,7 @@ class AdminDispatch:
     ) -> AdminRequest:
         """Identify and authorise the caller. Raises a 401, 403 or 503 problem, or one of `kafka_realm`."""
         self.isolation.check(route)
-        identity, subject = Authenticated(ANONYMOUS), Subject(ANONYMOUS, peer.host, LISTENER)
+        identity, subject = Authenticated(ANONYMOUS), Subject(ANONYMOUS, peer.host, peer.listener)
         if route.invited or not isinstance(route.permission, Open):
             login = self._invitations if route.invited else self._authentication
             assert login is not None
@@ -111,7 +121,7 @@ class AdminDispatch:
             subject = Subject(
                 principal=identity.principal,
                 host=peer.host,
-                listener=LISTENER,
+                listener=peer.listener,
                 groups=identity.groups,
                 mechanism=mechanism,
                 tls=peer.tls,
@@ -131,7 +141,7 @@ class AdminDispatch:
         """Authorise a caller who is already authenticated. Raises a 403 or 404 problem."""
         target = self._resolver.find(route, subject, identity.credential, parameters)
         access = target.gate.access(target.rule, target.subject, route.path)
-        number = self._drawn_id() or f"{self._started_ms:x}-{next(self._numbers)}"
+        number = self._drawn_id() or f"{self._started_ms:x}-{next(_numbers)}"
         call = AdminRequest(target.subject, identity, access, parameters, self._clock.now_ms(), number)
         call.realm, call.chosen, call.translation = target.realm, target.chosen, target.translation
         CURRENT.set(call)  # decisions of this request are audited under its number
@@ -147,7 +157,7 @@ class AdminDispatch:
         who = call.subject.principal
         if who.realm and call.realm is not None and not call.realm.active:  # The realm is suspended or gone.
             raise unauthenticated_problem()
-        if not self._running.fits(who, 1, REQUESTS_MAX):
+        if not self._running.fits(who, 1, REST_REQUESTS_MAX if self._for_records else REQUESTS_MAX):
             raise Problem(429, "too many requests at once: wait for your other requests to end")
         self._running.add(who)
         self._turns.begin(who)

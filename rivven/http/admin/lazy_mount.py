@@ -9,6 +9,7 @@ from rivven.http.admin.request_checks import AsgiApplication, Receive, Scope, Se
 
 CONSOLE_ROOT = "/console"
 REGISTRY_ROOT = "/registry"
+REST_ROOT = "/rest"
 
 
 class LateMount:

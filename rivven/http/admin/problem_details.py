@@ -104,12 +104,17 @@ class Problem(Exception):
             return ProblemCode.INVALID_FIELDS.value
         return self.error or f"HTTP_{self.status}"
 
+    @property
+    def safe_detail(self) -> str:
+        """The detail as it may be sent."""
+        return _safe_to_send(self.detail)
+
     def body(self) -> bytes:
         """The problem document (RFC 9457) as JSON in UTF-8."""
         document = ProblemDocument(
             title=HTTPStatus(self.status).phrase,
             status=self.status,
-            detail=_safe_to_send(self.detail),
+            detail=self.safe_detail,
             code=self.code,
             facts={name: _safe_to_send(value) for name, value in self.facts.items()} or None,
             error=self.error,

@@ -30,10 +30,11 @@ class AdmittedBody:
         """Returns the whole body. Raises Problem, also if the caller would no longer be admitted."""
         body = await read_body(self._receive)
         if asyncio.get_running_loop().time() - self._admitted_at > BODY_SECONDS_MAX:
-            await self._admit_again()
+            await self.admit_again()
         return body
 
-    async def _admit_again(self) -> None:
+    async def admit_again(self) -> None:
+        """Raises Problem if the caller would no longer be admitted, or not with the same groups."""
         try:
             again = await self._admit()
         finally:
@@ -41,4 +42,4 @@ class AdmittedBody:
         # The handler goes on to decide with the groups of the first login.
         first, now = self._call.subject, again.subject
         if (now.groups, now.owner_groups) != (first.groups, first.owner_groups):
-            raise Problem(408, "your groups changed while the body arrived; send the request again")
+            raise Problem(408, "your groups changed while the request ran; send the request again")

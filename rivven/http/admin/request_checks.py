@@ -11,6 +11,7 @@ import contextlib
 import re
 from collections.abc import Awaitable, Callable, Collection, MutableMapping, Sequence
 from typing import Any
+from urllib.parse import unquote
 
 from rivven.http.admin.problem_details import MEDIA_TYPE, Problem
 from rivven.http.connection import HEAD_BYTES_MAX
@@ -64,7 +65,8 @@ class Hygiene:
 
     `names` are the host names that callers may use, in lower case and without a port. `probes` are the
     paths that answer under any name, because a probe knows only an address. `refuse` sends an error in
-    another format than the Admin API's.
+    another format than the Admin API's. `large_body_bytes` replaces `BODY_BYTES_MAX`. Pages of `origins`
+    pass as this port's own do.
     """
 
     def __init__(
@@ -73,7 +75,12 @@ class Hygiene:
         names: Collection[str],
         probes: Collection[str],
         refuse: Callable[[Problem, Send], Awaitable[None]] | None = None,
+        *,
+        large_body_bytes: int = 0,
+        origins: Collection[str] = (),
     ) -> None:
+        self._body_bytes_max = large_body_bytes or BODY_BYTES_MAX
+        self._origins = origins
         self._refuse = refuse or send_problem
         self._application = application
         self._names = frozenset(names)
@@ -87,7 +94,8 @@ class Hygiene:
         scope["path"] = scope.get("raw_path", b"").decode("ascii", errors="replace") or scope["path"]
         headers = scope["headers"]
         upload = scope["method"] == "POST" and _UPLOAD.fullmatch(scope["path"]) is not None
-        body = _Body(receive, _has_body(headers), UPLOAD_BYTES_MAX if upload else BODY_BYTES_MAX)
+        body = _Body(receive, _has_body(headers), UPLOAD_BYTES_MAX if upload else self._body_bytes_max)
+        is_large = upload or self._body_bytes_max > BODY_BYTES_MAX
         problem = self._check_headers(scope, headers, upload)
         started, refused = False, problem is not None
 
@@ -109,7 +117,7 @@ class Hygiene:
             return
         try:
             await self._application(
-                scope, body.receive, body.drain_after_response(answer) if upload else answer
+                scope, body.receive, body.drain_after_response(answer) if is_large else answer
             )
         except asyncio.CancelledError:  # the listener is stopping, and ends with this request
             if started:
@@ -136,12 +144,12 @@ class Hygiene:
         # With both, a proxy and this server could disagree on where the body ends (request smuggling).
         if codings and lengths:
             return Problem(400, "a request cannot have Content-Length beside Transfer-Encoding")
-        if lengths and (not lengths[0].isdigit() or (int(lengths[0]) > BODY_BYTES_MAX and not upload)):
-            return Problem(413, f"the request body may have at most {BODY_BYTES_MAX} bytes")
+        if lengths and (not lengths[0].isdigit() or (int(lengths[0]) > self._body_bytes_max and not upload)):
+            return Problem(413, f"the request body may have at most {self._body_bytes_max} bytes")
         origins = header_values(headers, b"origin")
         own = [f"{scope['scheme']}://{host}" for host in hosts[:1]]
         own += [url.origin for url in public_urls_in(scope)]
-        if len(origins) > 1 or (origins and origins[0] not in own):
+        if len(origins) > 1 or (origins and origins[0] not in own and origins[0] not in self._origins):
             return Problem(
                 403, "pages of other sites may not use the Admin API; behind a proxy, set admin.public_url"
             )
@@ -195,7 +203,7 @@ class _Body:
         client that is still sending would not see the answer."""
 
         async def answer(message: Message) -> None:
-            if message["type"] != "http.response.body":
+            if message["type"] != "http.response.body" or not self.unread:
                 await send(message)
                 return
             await send({**message, "more_body": True})
@@ -224,14 +232,26 @@ async def read_body(receive: Receive) -> bytes:
 
 async def send_problem(problem: Problem, send: Send) -> None:
     """Answer with a problem document."""
-    body = problem.body()
-    headers = [
-        (b"content-type", MEDIA_TYPE.encode()),
-        (b"content-length", str(len(body)).encode()),
-        *((name.lower().encode(), value.encode()) for name, value in problem.headers),
-    ]
-    await send({"type": "http.response.start", "status": problem.status, "headers": headers})
+    await send_response(send, problem.status, problem.body(), MEDIA_TYPE, problem.headers)
+
+
+async def send_response(
+    send: Send, status: int, body: bytes, media_type: str, more: Sequence[tuple[str, str]]
+) -> None:
+    """Send a whole response. `more` are further headers."""
+    content = [("content-type", media_type), ("content-length", str(len(body)))]
+    headers = [*content, *more] if body else more
+    encoded = [(name.lower().encode(), value.encode()) for name, value in headers]
+    await send({"type": "http.response.start", "status": status, "headers": encoded})
     await send({"type": "http.response.body", "body": body})
+
+
+def unquote_path(text: str) -> str:
+    """Decode a name in a request's path. Raises the 400 problem."""
+    try:
+        return unquote(text, errors="strict")
+    except UnicodeDecodeError:
+        raise Problem(400, "a name in the path is not UTF-8") from None
 
 
 def host_name(header: str) -> str:

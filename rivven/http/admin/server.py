@@ -25,7 +25,7 @@ from rivven.http.base_listener import (
     first_connection,
 )
 from rivven.http.public_urls import PublicUrl, apply_public_urls
-from rivven.http.remote_endpoint import SCOPE_KEY, HttpPeer, Judge
+from rivven.http.remote_endpoint import ADMIN_LISTENER, SCOPE_KEY, HttpPeer, Judge
 from rivven.identity.connection_admission import Admission, ConnectionFairShares, peer_of
 from rivven.rights.allowed_networks import AllowedNetworks
 from rivven.server.transport import CIPHERTEXT_BYTES, PlainTransport, TlsTransport, Transport
@@ -54,6 +54,18 @@ Pool (Admin API and console): connections of the Admin API from one address. Ref
 closed. Share: nine tenths. Kept in: http.admin.server.
 """
 
+REST_CONNECTIONS_MAX = 384
+"""How many connections of the Admin API's port may carry records, so that administrators find room.
+
+Pool (Admin API and console): connections of the Admin API that log in under /rest. Refusal: 429; the
+connection is closed. Share: nine tenths. Kept in: http.admin.server.
+"""
+
+REST_CONNECTIONS_PER_PEER_MAX = 96
+"""Pool (Admin API and console): connections of the Admin API that log in under /rest, from one address.
+Refusal: 429; the connection is closed. Share: nine tenths. Kept in: http.admin.server.
+"""
+
 KEEP_ALIVE_SECONDS = 65
 """The idle timeout. It outlasts a usual scrape interval: a handshake costs more than an idle connection."""
 
@@ -68,10 +80,14 @@ _log = get_logger("rivven.http")
 
 
 class AdminServer(HttpListener):
-    """The Admin API's HTTP listener. It serves between `start` and `stop`, on the event loop."""
+    """An HTTP listener with the Admin API's logins. It serves between `start` and `stop`, on the event loop.
 
-    def __init__(self, bind: str) -> None:
+    `name` is the listener's name in policies and logs. Each instance has its own pools of connections.
+    """
+
+    def __init__(self, bind: str, name: str = ADMIN_LISTENER) -> None:
         super().__init__(bind)
+        self.name = name
         self._admission: Admission | None = None
         self._tls: Callable[[], ssl.SSLContext] | None = None
         self._build: Callable[[], AsgiApplication] | None = None
@@ -87,6 +103,9 @@ class AdminServer(HttpListener):
         self._forwarded: dict[HttpConnection, HttpPeer] = {}
         """The client of the request that is running on a proxy's connection."""
         self._fair_shares = ConnectionFairShares(CONNECTIONS_MAX, CONNECTIONS_PER_PEER_MAX, by_peer=True)
+        self._rest_shares = ConnectionFairShares(
+            REST_CONNECTIONS_MAX, REST_CONNECTIONS_PER_PEER_MAX, by_peer=True
+        )
         self._ciphertext = bytearray(CIPHERTEXT_BYTES)
 
     def open(
@@ -125,15 +144,17 @@ class AdminServer(HttpListener):
             problem = connection.peer.still_trusted()
             if problem is not None:
                 _log.info(
-                    "closed a connection to the admin listener", host=connection.peer.host, reason=problem
+                    f"closed a connection to the {self.name} listener",
+                    host=connection.peer.host,
+                    reason=problem,
                 )
                 connection.close()
 
     async def start(self) -> Address:
         """Start listening and return the bound address. Raises OSError."""
         address = self.bind()
-        self._accepting.spawn(self._serve_on_first_connection(), "admin listener")
-        _log.info("admin listener ready", address=str(address))
+        self._accepting.spawn(self._serve_on_first_connection(), f"{self.name} listener")
+        _log.info(f"{self.name} listener ready", address=str(address))
         return address
 
     async def _serve_on_first_connection(self) -> None:
@@ -185,7 +206,9 @@ class AdminServer(HttpListener):
         proxy = connection.peer
 
         def refusal(status: int, host: str, reason: str, code: ProblemCode | None = None) -> Problem:
-            _log.info("refused a request to the admin listener", host=host, proxy=proxy.host, reason=reason)
+            _log.info(
+                f"refused a request to the {self.name} listener", host=host, proxy=proxy.host, reason=reason
+            )
             headers = [("Retry-After", "1")] if status == 429 else []
             return Problem(status, f"the request is refused: {reason}", code=code, headers=headers)
 
@@ -210,6 +233,7 @@ class AdminServer(HttpListener):
             still_trusted=proxy.still_trusted,
             take_slot=partial(self._take_slot, weakref.ref(connection)),
             proxied=True,
+            listener=self.name,
         )
 
     async def _build_application(self) -> AsgiApplication:
@@ -225,7 +249,7 @@ class AdminServer(HttpListener):
     def _admit(self, sock: socket.socket, host: str) -> Transport | None:
         refused = self._admit_peer(host)
         if refused is not None:
-            _log.info("refused a connection to the admin listener", host=host, reason=refused)
+            _log.info(f"refused a connection to the {self.name} listener", host=host, reason=refused)
             return None
         try:
             return (
@@ -318,9 +342,11 @@ class AdminServer(HttpListener):
         connection = reference()
         if connection is None or connection not in self._connections:  # It closed during the login.
             return None
-        host = self._forwarded.get(connection, connection.peer).host
-        refused = self._fair_shares.take(connection, principal, host)
-        return refused or self._admission.fair_shares.take(connection, principal, host)
+        client, refused = self._forwarded.get(connection, connection.peer), None
+        if client.carries_records and self.name == ADMIN_LISTENER:
+            refused = self._rest_shares.take(connection, principal, client.host)
+        refused = refused or self._fair_shares.take(connection, principal, client.host)
+        return refused or self._admission.fair_shares.take(connection, principal, client.host)
 
     def _is_crowded(self, connection: HttpConnection) -> bool:
         assert self._admission is not None
@@ -330,6 +356,7 @@ class AdminServer(HttpListener):
 
     def _release_slots(self, connection: HttpConnection) -> None:
         assert self._admission is not None
+        self._rest_shares.release(connection)
         self._fair_shares.release(connection)
         self._admission.fair_shares.release(connection)
 
@@ -341,13 +368,14 @@ class AdminServer(HttpListener):
     async def _serve(self, connection: HttpConnection) -> None:
         assert self._admission is not None
         peer = connection.peer
+        peer.listener = self.name
         peer.take_slot = partial(self._take_slot, weakref.ref(connection))
         connection.is_crowded = self._is_crowded
         try:
             chain = await connection.handshake(self._admission.handshake_timeout_s)
         except OSError as error:  # This includes ssl.SSLError.
             reason = "plain HTTP on the TLS port" if "HTTP_REQUEST" in str(error) else str(error)
-            _log.info("TLS handshake failed on the admin listener", host=peer.host, reason=reason)
+            _log.info(f"TLS handshake failed on the {self.name} listener", host=peer.host, reason=reason)
             return
         peer.certificate = chain[0] if chain else None
         if chain and self._judge is not None:
@@ -362,4 +390,4 @@ class AdminServer(HttpListener):
         try:
             await connection.serve(answer, self._requests, keep_alive_s)
         except ssl.SSLError as error:
-            _log.info("closed a connection to the admin listener", host=peer.host, reason=error.reason)
+            _log.info(f"closed a connection to the {self.name} listener", host=peer.host, reason=error.reason)

@@ -16,7 +16,6 @@ from rivven.api.connection_session import ListenerFacts, Session
 from rivven.clock import Clock, steady_clock
 from rivven.core.fair_share import Ledger
 from rivven.http.admin.authentication import protect_from_eviction
-from rivven.http.admin.dispatch import LISTENER
 from rivven.http.admin.problem_details import Problem
 from rivven.http.relay.in_process_client import CLIENT_ID, logged_out
 from rivven.http.remote_endpoint import HttpPeer
@@ -74,7 +73,7 @@ class Logins:
         now, now_ms = self._clock.monotonic(), steady_date()
         end_ms = now_ms + LIFETIME_SECONDS * 1000
         end_ms = min(end_ms, identity.expires_at_ms or end_ms)
-        listener = ListenerFacts(LISTENER, peer.tls, False, "", 0)
+        listener = ListenerFacts(peer.listener, peer.tls, False, "", 0)
         session = Session(listener, peer.host, None, self._sessions, now_ms, client_software=CLIENT_ID)
         session.now_ms, session.still_trusted = steady_date, peer.still_trusted
         session.set_identity(replace(identity, expires_at_ms=end_ms), mechanism)

@@ -1,0 +1,1 @@
+"""Records over HTTP: three stateless routes that produce and read with the rights of their caller."""

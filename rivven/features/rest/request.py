@@ -1,0 +1,36 @@
+"""What a handler of these routes gets, and what it returns."""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable, Mapping, Sequence
+from dataclasses import dataclass, field
+
+from rivven.app.services import Services
+from rivven.http.admin.routes import AdminRequest, Raw
+
+MEDIA_TYPE = "application/vnd.kafka.v2+json"
+
+
+@dataclass(slots=True)
+class RestRequest:
+    """A request whose caller may write to the topic, or for a GET read it. The topic may not exist."""
+
+    call: AdminRequest
+    services: Services
+    topic: str
+    """As the caller names it. `call.stored_topic` gives the name in the metadata."""
+    query: Mapping[str, bytes]
+    """Only parameters that the route takes, each given once. They are bytes, because a key need not be text."""
+    content_type: str
+    """In lower case and without parameters; empty if none was sent."""
+    body: bytes = field(repr=False)
+    admit_again: Callable[[], Awaitable[None]]
+    """Checks the login and the right once more, for a handler that has waited. Raises Problem."""
+
+
+@dataclass(frozen=True, slots=True)
+class Answer(Raw):
+    """A response in JSON."""
+
+    media_type: str = MEDIA_TYPE
+    headers: Sequence[tuple[str, str]] = ()

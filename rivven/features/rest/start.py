@@ -1,0 +1,27 @@
+"""Connects the routes for records to the broker. The rest of the feature is imported with its first request."""
+
+from __future__ import annotations
+
+from collections.abc import Collection
+from typing import TYPE_CHECKING
+
+from rivven.app.services import Services
+from rivven.core.fair_share import Ledger
+
+if TYPE_CHECKING:
+    from rivven.http.admin.dispatch import AdminDispatch
+    from rivven.http.admin.request_checks import AsgiApplication
+
+
+class RestFeature:
+    def __init__(self, s: Services) -> None:
+        self._s = s
+        self._body_bytes = Ledger()  # Both ports share it, as they share the memory.
+
+    def application(
+        self, dispatch: AdminDispatch, host_names: Collection[str], *, own_port: bool
+    ) -> AsgiApplication:
+        """Builds the ASGI application of one port; call it on a thread."""
+        from rivven.features.rest.application import build_rest
+
+        return build_rest(self._s, dispatch, self._body_bytes, host_names, own_port=own_port)
