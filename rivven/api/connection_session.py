@@ -108,9 +108,9 @@ class Session:
     Only connections with a socket can send them so.
     """
     awaits_bucket: bool = False
-    """Whether a fetch blocks on bucket reads, and is not emptied by a client's or a topic's quota. The
-    console would take an empty response for the log's end.
-    """
+    """Whether a fetch blocks on bucket reads. The console would take an empty response for the log's end."""
+    may_overdraw_fetch_quota: bool = False
+    """Whether a fetch is not emptied by a client's or a topic's quota, for the same reason."""
     named_realm: str = ""
     """The namespace that the client has selected by its TLS server name (SNI)."""
     asked_in_vain: tuple[int, int] = (0, 0)

@@ -252,6 +252,11 @@ class Dispatch:
         self._clock = clock
         self._metrics = observer
 
+    @property
+    def active_throttling(self) -> Throttling | None:
+        """The quotas' keeper, or None while nothing is limited or measured."""
+        return self._throttling if self._throttling is not None and self._throttling.active else None
+
     def serve(
         self,
         session: Session,

@@ -53,6 +53,11 @@ ADDS_PARTITIONS_SINCE = 12
 
 TOPIC_IDS_SINCE = 13
 
+NOT_APPENDED = "this broker does not lead the partition, and has not appended the batch"
+"""A leader that resigns after an append sends NOT_LEADER_OR_FOLLOWER too, so only this text tells the relay
+that it may repeat the write. Nodes of different versions compare it, so it must not change.
+"""
+
 _Entry = m.ProduceResponse.PartitionProduceResponse
 _TopicEntry = m.ProduceResponse.TopicProduceResponse
 _RecordError = m.ProduceResponse.BatchIndexAndErrorMessage
@@ -166,6 +171,8 @@ class ProduceHandler:
                 # The request named this topic by an id that resolved to no valid name.
                 if context.api_version >= TOPIC_IDS_SINCE and name_problem(topic.name):
                     batch = RivvenError(str(batch), ErrorCode.UNKNOWN_TOPIC_ID)
+                elif batch.code == ErrorCode.NOT_LEADER_OR_FOLLOWER:
+                    batch = RivvenError(NOT_APPENDED, batch.code)
                 self._refuse(context, topic.name, wait, position, batch)
                 continue
             # Cheap test first: is there a transaction, an opening, or a reserved slot?

@@ -193,6 +193,27 @@ class Throttling:
         self._metrics.throttled(PRODUCE_BYTES, WAIT_MAX_S)
         return _OVERDRAWN_MS
 
+    def debt_s(self, subject: Subject, topic: str, *, fetches: bool) -> float:
+        """Returns the seconds until a caller has repaid every quota that a Produce to the topic, or a Fetch
+        from it, would be charged to. Nothing is charged.
+        """
+        buckets = self._buckets_on_answer(subject, [topic], fetches=fetches)
+        if not fetches:
+            buckets += self._buckets_on_arrival(subject, [topic])
+        now = self._clock.monotonic()
+        debts = [bucket.debt_s(now) for bucket in buckets]
+        if (meter := self.meter_of(subject)) is not None:
+            flows = [meter.fetched] if fetches else [meter.produced, meter.records]
+            debts.append(meter.wait_ms(meter.busy, *flows, told=False) / 1000)
+        return max(debts, default=0.0)
+
+    def produce_byte_rate(self, subject: Subject, topic: str) -> float:
+        """Returns the lowest byte rate that limits a caller's Produce to the topic, or infinity."""
+        rates = [bucket.rate for bucket in self._buckets_on_arrival(subject, [topic])]
+        if (meter := self.meter_of(subject)) is not None:
+            rates += [each.quotas.get(PRODUCE_BYTES, math.inf) for each in meter.applicable_meters]
+        return min(rates, default=math.inf)
+
     def charge_produced(self, context: RequestContext, usage: Usage, request: m.ProduceRequest) -> int:
         """Charge the bytes of a Produce before it is handled: its wait for the disk overlaps with those of
         the requests behind it, which must not all be read before the first is answered."""
@@ -259,7 +280,7 @@ class Throttling:
         who, meter = subject.principal, self.meter_of(subject)
         quotas = self._quotas_of(who.realm) if who.realm else self._quotas
         buckets: list[RateBucket] = []
-        if quotas.limits(FETCH_BYTES) and not session.awaits_bucket:
+        if quotas.limits(FETCH_BYTES) and not session.may_overdraw_fetch_quota:
             buckets += quotas.client_bucket(FETCH_BYTES, who.name, subject.client_id)
             buckets += quotas.topic_buckets(FETCH_BYTES, dict.fromkeys(topics))
         of_tenant = math.inf if meter is None else meter.fetch_room()

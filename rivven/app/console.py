@@ -15,7 +15,7 @@ from rivven.cluster.peer_interfaces import Buffers, Call
 from rivven.errors import ErrorCode, RivvenError
 from rivven.http.admin.services import AdminServices
 from rivven.http.relay.audit_questions import AuditFiles, FindTokens, ReadAudit, SearchAudit, VerifyAudit
-from rivven.http.relay.relayed_requests import KafkaCall, RelayedRequests
+from rivven.http.relay.relayed_requests import RelayedRequests
 from rivven.http.relay.session_questions import EndSession, ListSessions, end_session, list_sessions
 from rivven.http.relay.source_reports import KeepSource
 from rivven.telemetry.source_status import SourceBoard
@@ -43,7 +43,7 @@ class ConsoleParts:
         s = self._s
         audit_files = AuditFiles(s.trail, s.auditing.paths, s.console_workers)
         for handling in (
-            KafkaCall.answered_by(RelayedRequests(s.config.node.id, s.kafka).answer),
+            *RelayedRequests(s.config.node.id, s.kafka).handlings(),
             ReadHistory.answered_by(lambda asked: recorder.charts(asked.key, asked.from_ms)),
             KeepSource.answered_by(lambda told: self.source_board().keep(told.key, told.facts)),
             ListSessions.answered_by(lambda asked: list_sessions(s.sessions, asked)),

@@ -8,6 +8,7 @@ import asyncio
 from collections.abc import Awaitable, Callable, Iterable, Mapping
 from contextlib import suppress
 from typing import Any, NamedTuple
+from uuid import uuid4
 
 from msgspec.structs import replace
 
@@ -18,18 +19,19 @@ from rivven.api.permissions import Self_
 from rivven.cluster.metadata.partition_state import NO_LEADER
 from rivven.cluster.metadata.service import MetadataService
 from rivven.cluster.metadata.topic_state import Topic
-from rivven.cluster.questions import Questions
+from rivven.cluster.questions import Questions, TooOld
 from rivven.core.time_slices import current_time_slice, iterate_with_pauses
 from rivven.errors import ErrorCode, RivvenError, UnknownTopicOrPartition
 from rivven.http.admin.problem_details import Problem
 from rivven.http.admin.routes import AdminRequest
-from rivven.http.relay.relayed_requests import NOT_RELAYED, VERSIONS, KafkaCall
+from rivven.http.relay.debts import REFUSAL_SECONDS, REMEMBERED_SECONDS, Debts, InDebt
+from rivven.http.relay.relayed_requests import NOT_RELAYED, VERSIONS, DataCall, EndWait, FindDebt, KafkaCall
 from rivven.protocol import codec
 from rivven.protocol import messages as m
 from rivven.protocol.api import ApiKey
 from rivven.rights.authorizer import Subject
 from rivven.rights.quotas import WAIT_MAX_S
-from rivven.types import CLUSTER_NAME, Operation, PartitionByName, Principal, ResourceType
+from rivven.types import CLUSTER_NAME, Operation, PartitionByName, ResourceType
 from rivven_shared.effects.offsets import OffsetMove, find_wanted_offset
 
 RELAYED = Self_("the gate decides about the Kafka requests that the route makes")
@@ -39,6 +41,9 @@ CLIENT_ID = "rivven-console"
 
 PARTITIONS_PER_REQUEST = 500
 """A request for this many partitions is encoded in a millisecond."""
+
+OLD_LEADER_WAIT_MS = 500
+"""The longest wait of a fetch at a node that does not know `EndWait`."""
 
 
 def logged_out() -> Problem:
@@ -55,53 +60,109 @@ class OnBehalf(NamedTuple):
     session: None = None
 
 
+Caller = AdminRequest | OnBehalf
+
+
 class Kafka:
-    """Sends Kafka requests on behalf of HTTP callers, and applies their throttle times. Only the event loop
-    uses it.
+    """Sends Kafka requests on behalf of HTTP callers, and holds them to their quotas (`debts`). Only the
+    event loop uses it. Records are written by `produce.produce`, and read by `fetch.fetch`.
     """
 
     def __init__(self, questions: Questions, metadata: MetadataService) -> None:
         self.questions = questions
         self.metadata = metadata
-        self._muted_until: dict[Principal, float] = {}
+        self._throttles = Debts()
+        """Those that `send` waits for."""
+        self._debts = Debts()
+        """Those that other nodes have reported to `send_unless_in_debt`."""
+        self._endings: set[asyncio.Task[None]] = set()
 
     async def send(
-        self,
-        call: AdminRequest | OnBehalf,
-        key: ApiKey,
-        request: Any,
-        node: int | None = None,
-        client_id: str = "",
+        self, call: Caller, key: ApiKey, request: Any, node: int | None = None, client_id: str = ""
     ) -> Any:
         """Send a request to a node, by default this node, and return the response. Raises RivvenError if the
-        node cannot be reached.
+        node cannot be reached. A throttled caller waits first.
         """
-        loop, who, turn = asyncio.get_running_loop(), call.subject.principal, current_time_slice()
-        await asyncio.sleep(self._muted_until.get(who, 0) - loop.time())
-        if call.session is not None and call.session.ended:
-            raise logged_out()
-        version = VERSIONS[key]
-        client_id = client_id or (call.subject.client_id if call.session is None else CLIENT_ID)
-        header = codec.request_header_bytes(codec.RequestHeader(key, version, 0, client_id))
-        asked_node = self.questions.node_id if node is None else node
-        asked = KafkaCall(call.subject, call.request_id, header + codec.write_request(key, version, request))
+        # A throttled Produce delays only the next Produce, so that its user can still use the console.
+        payer = call.subject.principal, key is ApiKey.PRODUCE
+        await asyncio.sleep(self._throttles.refused_s(payer))
+        asked = KafkaCall(call.subject, call.request_id, _frame(call, key, request, client_id))
         try:
-            frame, throttle_ms = await self.questions.ask(asked_node, asked)
+            frame, throttle_ms = await self.questions.ask(
+                self.questions.node_id if node is None else node, asked
+            )
         except RivvenError as error:
             if error.message != NOT_RELAYED:
                 raise
             reason = f"node {node} must be upgraded before the console can ask this of it"
             raise RivvenError(reason, ErrorCode.UNSUPPORTED_VERSION) from None
         if throttle_ms:
-            now = loop.time()
-            self._muted_until = {other: end for other, end in self._muted_until.items() if end > now}
-            # A producer's throttle can be longer, but would lock its user out of the whole console.
-            wait_s = min(throttle_ms / 1000, WAIT_MAX_S)
-            self._muted_until[who] = max(self._muted_until.get(who, 0), now + wait_s)
-        body = memoryview(frame)[4:]
-        _, position = codec.parse_response_header(key, version, body)
-        turn.again()
-        return await turn.through(codec.parse_response_in_pieces(key, version, body, position))
+            self._throttles.note(payer, min(throttle_ms / 1000, WAIT_MAX_S))
+        return await _parse(key, frame)
+
+    async def require_quota(self, call: Caller, stored: str, *, fetches: bool) -> None:
+        """Raises InDebt, after a pause, if the caller is known to be in debt for writing to a stored topic or
+        for reading it. It asks no other node. A data route calls it before it does any other work.
+        """
+        subject = call.subject
+        debt_s = (
+            self._debts.refused_s(_payer(subject, stored, fetches))
+            or self._debts.refused_s((subject.principal, fetches))
+            or await self.questions.ask(self.questions.node_id, FindDebt(subject, stored, fetches))
+        )
+        if debt_s:
+            await asyncio.sleep(REFUSAL_SECONDS)
+            raise InDebt(debt_s)
+
+    async def require_quota_at(self, call: Caller, stored: str, nodes: Iterable[int]) -> None:
+        """Raises InDebt if one of these nodes would refuse the caller's write. A silent node is left out."""
+        replies = await self.questions.ask_all(FindDebt(call.subject, stored, False), nodes)
+        if debt_s := max(replies.answers.values(), default=0.0):
+            self._debts.note(_payer(call.subject, stored, False), debt_s, REMEMBERED_SECONDS)
+            raise InDebt(debt_s)
+
+    async def send_unless_in_debt(
+        self, call: Caller, key: ApiKey, request: Any, node: int, stored: str
+    ) -> Any:
+        """Like `send`, for a Produce or a Fetch of one stored topic. Raises InDebt in place of a wait."""
+        fetches, is_remote = key is ApiKey.FETCH, node != self.questions.node_id
+        wait_s = request.max_wait_ms / 1000 if fetches else 0.0
+        ticket = uuid4().hex if wait_s and is_remote else ""
+        frame = _frame(call, key, request)
+        try:
+            asked = DataCall(call.subject, call.request_id, frame, stored, fetches, wait_s, ticket)
+            frame, debt_s = await self.questions.ask(node, asked)
+        except TooOld:
+            return await self._send_to_old_node(call, key, request, node)
+        except asyncio.CancelledError:
+            if ticket:  # A cancellation does not reach another node by itself.
+                ending = asyncio.create_task(self._end_wait(node, ticket))
+                self._endings.add(ending)
+                ending.add_done_callback(self._endings.discard)
+            raise
+        if debt_s and is_remote:
+            self._debts.note(_payer(call.subject, stored, fetches), debt_s, REMEMBERED_SECONDS)
+        if not frame:
+            raise InDebt(debt_s)
+        return await _parse(key, frame)
+
+    async def _send_to_old_node(self, call: Caller, key: ApiKey, request: Any, node: int) -> Any:
+        """Such a node refuses nothing, so its throttle time stands for the debt, whatever the client id."""
+        fetches = key is ApiKey.FETCH
+        payer = call.subject.principal, fetches
+        if debt_s := self._debts.refused_s(payer):
+            raise InDebt(debt_s)
+        if fetches:
+            request.max_wait_ms = min(request.max_wait_ms, OLD_LEADER_WAIT_MS)
+        asked = KafkaCall(call.subject, call.request_id, _frame(call, key, request))
+        frame, throttle_ms = await self.questions.ask(node, asked)
+        if throttle_ms:
+            self._debts.note(payer, throttle_ms / 1000)
+        return await _parse(key, frame)
+
+    async def _end_wait(self, node: int, ticket: str) -> None:
+        with suppress(RivvenError):  # The wait then ends at its own time.
+            await self.questions.ask(node, EndWait(ticket))
 
     def topic(self, call: AdminRequest, name: str) -> Topic:
         """Returns the topic, named as in the caller's namespace. Call this only if the caller may know
@@ -233,6 +294,27 @@ class Kafka:
                     await ask(node, topics)
 
         await asyncio.gather(*map(ask_node, led))
+
+
+def _payer(subject: Subject, stored: str, fetches: bool) -> tuple[object, ...]:
+    """Returns all that selects a request's quotas."""
+    return subject.principal, subject.client_id, subject.host, stored, fetches
+
+
+def _frame(call: Caller, key: ApiKey, request: Any, client_id: str = "") -> bytes:
+    if call.session is not None and call.session.ended:
+        raise logged_out()
+    version = VERSIONS[key]
+    client_id = client_id or (call.subject.client_id if call.session is None else CLIENT_ID)
+    header = codec.request_header_bytes(codec.RequestHeader(key, version, 0, client_id))
+    return header + codec.write_request(key, version, request)
+
+
+async def _parse(key: ApiKey, frame: bytes) -> Any:
+    version, body, turn = VERSIONS[key], memoryview(frame)[4:], current_time_slice()
+    _, position = codec.parse_response_header(key, version, body)
+    turn.again()
+    return await turn.through(codec.parse_response_in_pieces(key, version, body, position))
 
 
 def stored_topic(call: AdminRequest, name: str) -> str:

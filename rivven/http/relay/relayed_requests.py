@@ -3,17 +3,20 @@
 from __future__ import annotations
 
 import asyncio
+from collections import Counter
 
 from rivven.api.authorization_gate import NotAuthenticated
 from rivven.api.connection_session import ListenerFacts, Session
 from rivven.api.dispatch import Dispatch
 from rivven.cluster.peer_interfaces import Buffers
-from rivven.cluster.questions import Question
+from rivven.cluster.questions import Handling, Question
 from rivven.errors import ErrorCode, InvalidRequest, RivvenError
 from rivven.identity.sessions import Sessions
 from rivven.protocol.api import ApiKey
 from rivven.protocol.codec import peek_request_header
 from rivven.rights.authorizer import Subject
+from rivven.rights.quotas import BURST_S
+from rivven.types import Principal
 
 VERSIONS = {
     ApiKey.LIST_TRANSACTIONS: 0,
@@ -43,11 +46,15 @@ VERSIONS = {
     ApiKey.CREATE_ACLS: 3,
     ApiKey.DELETE_ACLS: 3,
 }
-"""The Kafka APIs that the console and the caches may relay, with the version used for each."""
+"""The Kafka APIs that may be relayed, with the version used for each."""
 
 NOT_RELAYED = "a console does not make this request"
 """The error for an API that is not in `VERSIONS`. Older nodes send the same text for the APIs that they lack.
 """
+
+
+TOLERATED_DEBT_S = 0.01
+"""A debt this short refuses nothing. It is carried on, so the rate holds all the same."""
 
 
 class KafkaCall(Question[tuple[bytes, int]], tag="kafka"):
@@ -58,37 +65,148 @@ class KafkaCall(Question[tuple[bytes, int]], tag="kafka"):
     frame: bytes
 
 
+class FindDebt(Question[float], tag="debt"):
+    """Asks for how many seconds a node refuses a caller's Produce to a stored topic, or Fetch from it."""
+
+    known_from = "0.8.0"
+    seconds = 2.0
+
+    subject: Subject
+    topic: str
+    fetches: bool
+
+
+class DataCall(Question[tuple[bytes, float]], tag="kafka-data"):
+    """A Produce or a Fetch that is refused while its caller is in debt.
+
+    The answer is the response frame, which is empty after a refusal, and the seconds of debt that remain.
+    """
+
+    known_from = "0.8.0"
+
+    subject: Subject
+    request_id: str
+    frame: bytes
+    topic: str
+    fetches: bool
+    wait_s: float = 0.0
+    ticket: str = ""
+    """The name by which `EndWait` finds a fetch that waits."""
+
+    def seconds_allowed(self) -> float:
+        return self.seconds + self.wait_s
+
+
+class EndWait(Question[None], tag="end-wait"):
+    """Ends a waiting fetch whose answer nobody wants any more."""
+
+    known_from = "0.8.0"
+    seconds = 2.0
+
+    ticket: str
+
+
 class RelayedRequests:
-    """Answers `KafkaCall`. Only the event loop uses it."""
+    """Answers the questions above. Only the event loop uses it."""
 
     def __init__(self, node_id: int, dispatch: Dispatch) -> None:
         self._node_id = node_id
         self._dispatch = dispatch
         self._unlisted = Sessions()
         """For the sessions of relayed requests, which nobody can list or end."""
+        self._unanswered_bytes = Counter[Principal]()
+        """The size of the running writes of each caller that has any."""
+        self._waits: dict[str, asyncio.Timeout] = {}
+        """The running fetches that have a ticket."""
 
-    async def answer(self, call: KafkaCall) -> tuple[bytes, int]:
+    def handlings(self) -> list[Handling]:
+        return [
+            KafkaCall.answered_by(self._answer),
+            DataCall.answered_by(self._answer_unless_in_debt),
+            FindDebt.answered_by(self._debt_s),
+            EndWait.answered_by(self._end_wait),
+        ]
+
+    async def _answer(self, call: KafkaCall) -> tuple[bytes, int]:
+        await self._wait_for_audit(call.subject)
+        return await self._serve(call)
+
+    async def _answer_unless_in_debt(self, call: DataCall) -> tuple[bytes, float]:
+        await self._wait_for_audit(call.subject)
+        # Nothing pauses between this check and the count of a write's bytes, so no other write slips in.
+        if debt_s := self._debt_s(call) or self._backlog_s(call):
+            return b"", debt_s
+        frame = await (self._fetch(call) if call.fetches else self._produce(call))
+        return frame, self._debt_s(call)
+
+    def _debt_s(self, asked: FindDebt | DataCall) -> float:
+        if (throttling := self._dispatch.active_throttling) is None:
+            return 0.0
+        debt_s = throttling.debt_s(asked.subject, asked.topic, fetches=asked.fetches)
+        return debt_s if debt_s > TOLERATED_DEBT_S else 0.0
+
+    def _backlog_s(self, call: DataCall) -> float:
+        """Returns the debt that a caller's running writes will make, even with a full allowance.
+
+        Most writes are charged as they arrive. A long one is charged later, and so is a tenant's batch that a
+        worker checks first.
+        """
+        running = self._unanswered_bytes[call.subject.principal]
+        if call.fetches or not running or (throttling := self._dispatch.active_throttling) is None:
+            return 0.0
+        rate = throttling.produce_byte_rate(call.subject, call.topic)
+        return max(0.0, running / rate - BURST_S) if rate else BURST_S
+
+    async def _produce(self, call: DataCall) -> bytes:
+        who, running = call.subject.principal, self._unanswered_bytes
+        running[who] += len(call.frame)
         try:
-            return await self._serve(call)
-        except NotAuthenticated:  # This node's metadata is older or newer than the sending node's.
-            reason = f"node {self._node_id} does not serve this namespace now"
-            raise RivvenError(reason, ErrorCode.BROKER_NOT_AVAILABLE) from None
+            return (await self._serve(call))[0]
+        finally:
+            running[who] -= len(call.frame)
+            if not running[who]:
+                del running[who]
 
-    async def _serve(self, call: KafkaCall) -> tuple[bytes, int]:
-        """Serve a Kafka request that the console has relayed, as a client's connection would, so that this
-        node authorises it, charges its quotas and audits it.
+    async def _fetch(self, call: DataCall) -> bytes:
+        if not call.ticket:
+            return (await self._serve(call))[0]
+        try:
+            async with asyncio.timeout(None) as self._waits[call.ticket]:
+                return (await self._serve(call))[0]
+        except TimeoutError:
+            raise RivvenError("the fetch was given up", ErrorCode.REQUEST_TIMED_OUT) from None
+        finally:
+            self._waits.pop(call.ticket, None)
+
+    def _end_wait(self, asked: EndWait) -> None:
+        if (wait := self._waits.pop(asked.ticket, None)) is not None:
+            wait.reschedule(0)
+
+    async def _wait_for_audit(self, subject: Subject) -> None:
+        dispatch = self._dispatch
+        while dispatch.may_hold_back and dispatch.is_waiting_for_audit(
+            (room := asyncio.Event()).set, subject
+        ):
+            await room.wait()
+
+    async def _serve(self, call: KafkaCall | DataCall) -> tuple[bytes, int]:
+        """Serve a relayed Kafka request as a client's connection would, so that this node authorises it,
+        charges its quotas and audits it.
         """
         if peek_request_header(call.frame)[0] not in VERSIONS:
             raise InvalidRequest(NOT_RELAYED)
-        while self._dispatch.is_waiting_for_audit((room := asyncio.Event()).set, call.subject):
-            await room.wait()
         subject = call.subject
         listener = ListenerFacts(subject.listener, subject.tls, False, "", 0)
         session = Session(listener, subject.host, None, self._unlisted, subject=subject, awaits_bucket=True)
         session.id = call.request_id
-        session.may_postpone_produce = False  # The console keeps a user's throttle across its requests.
+        session.may_overdraw_fetch_quota = isinstance(call, KafkaCall)
+        session.may_postpone_produce = False  # The relay keeps a user's throttle across its requests.
+        session.detached = True  # No second request follows, so a fast path would be prepared in vain.
         try:
             return await self._dispatch_frame(session, memoryview(bytearray(call.frame)))
+        except NotAuthenticated:  # This node's metadata is older or newer than the sending node's.
+            reason = f"node {self._node_id} does not serve this namespace now"
+            raise RivvenError(reason, ErrorCode.BROKER_NOT_AVAILABLE) from None
         finally:
             session.detach()
 
@@ -96,15 +214,18 @@ class RelayedRequests:
         """Returns the response and the throttle time. `frame` is writable: offsets are patched in place."""
         throttles = [0]
         answered: asyncio.Future[Buffers | None] = asyncio.get_running_loop().create_future()
-        pending = self._dispatch.serve(
-            session, frame, answered.set_result, throttles.append, lambda: answered.set_result(None)
-        )
+
+        def produced(buffers: Buffers | None = None) -> None:
+            if not answered.cancelled():
+                answered.set_result(buffers)
+
+        pending = self._dispatch.serve(session, frame, produced, throttles.append, produced)
         if pending is None:
-            if (produced := await asyncio.shield(answered)) is None:
+            if (response := await answered) is None:
                 raise RivvenError(
                     "the write failed; the broker's log says why", ErrorCode.UNKNOWN_SERVER_ERROR
                 )
-            return b"".join(produced), max(throttles)
+            return b"".join(response), max(throttles)
         assert callable(pending), "a new session repeats nothing"
         buffers, lease = await pending()
         try:
