@@ -22,7 +22,7 @@ UNMASK: Final = "give the runner `unmask` on the topic's masks, or take the topi
 
 
 class Flaw(StrEnum):
-    """The values are stored. A snapshot ends every flaw but REPARTITIONED, which stays with its topic."""
+    """The values are stored. A snapshot ends all but REPARTITIONED and DETECTION, which need a new topic."""
 
     FORGOTTEN = "forgotten"
     UNREAD = "unread"
@@ -35,6 +35,7 @@ class Flaw(StrEnum):
     EMPTIED = "emptied"
     LATE = "late"
     KEYLESS = "keyless"
+    DETECTION = "detection"
 
 
 _LINES: Final[dict[str, str]] = {
@@ -50,6 +51,8 @@ _LINES: Final[dict[str, str]] = {
     Flaw.DEFAULT: "older records in {topic} lack the default of a new column of {table}; " + NEW_LABEL,
     Flaw.REPARTITIONED: "{topic} got more partitions, so the records of a row of {table} have lost their "
     "order; " + NEW_TOPIC,
+    Flaw.DETECTION: "the broker now masks other personal data that it detects in {topic}, so a row of "
+    "{table} with such data in its key stays under its old key; if the table has such keys, " + NEW_TOPIC,
     Flaw.EMPTIED: "{topic} was replaced, and lacks the older rows of {table}; with `snapshot: never`, "
     + NEW_LABEL,
     Flaw.LATE: "the topic of {table} may lack the changes from before the source found or published the "
@@ -74,6 +77,11 @@ def doubts_of_settings(table: str, topic: TopicState) -> list[str]:
         )
     if topic.masks.on_read:
         doubts.append(f"the runner reads {topic.name} masked, so a new snapshot stops {table}; {UNMASK}")
+    if topic.masks.tokens is None:
+        doubts.append(
+            f"the runner cannot tell whether the broker masks the keys of {topic.name}, and so strands rows "
+            f"of {table}; it needs `consume` on the topic, and an `admin.url` that answers"
+        )
     return doubts
 
 

@@ -52,6 +52,8 @@ class Fingerprint(msgspec.Struct, frozen=True, array_like=True):
 
     A dropped column keeps its entry until the next snapshot, because older records still have its field.
     """
+    detection: str | None = None
+    """As in `TopicMasks`. A change of it may concern no key at all, so it is no `Change`, but a flaw."""
 
     def change_to(self, now: Fingerprint) -> Change | None:
         """Returns the gravest change between the stored records and those that are written now."""
@@ -73,6 +75,9 @@ class Fingerprint(msgspec.Struct, frozen=True, array_like=True):
         is_sent_alike = (self.key, self.key_masks) == (now.key, now.key_masks)
         return is_sent_alike and _may_be_same_tokens(self.tokens, now.tokens)
 
+    def has_other_detection(self, now: Fingerprint) -> bool:
+        return not _may_be_same_tokens(self.detection, now.detection)
+
     def has_renamed_column(self, now: Fingerprint) -> bool:
         return any(old != _NO_COLUMN for old, _ in self._altered_columns(now))
 
@@ -90,8 +95,12 @@ class Fingerprint(msgspec.Struct, frozen=True, array_like=True):
     def continued_by(self, now: Fingerprint) -> Fingerprint:
         """Returns the fingerprint of a topic that goes on without a snapshot."""
         entries = [old if new == _NO_COLUMN else new for old, new in self._column_pairs(now)]
-        says_less = now.tokens is None or (now.tokens == SOME_TOKENS and self.tokens)
-        return replace(now, columns="".join(entries), tokens=self.tokens if says_less else now.tokens)
+        return replace(
+            now,
+            columns="".join(entries),
+            tokens=_best_known(self.tokens, now.tokens),
+            detection=_best_known(self.detection, now.detection),
+        )
 
     def _column_pairs(self, now: Fingerprint) -> list[tuple[str, str]]:
         return list(zip_longest(_split(self.columns), _split(now.columns), fillvalue=_NO_COLUMN))
@@ -118,6 +127,11 @@ def _may_be_same_tokens(old: str | None, new: str | None) -> bool:
     if old is None or new is None:
         return True
     return bool(old) == bool(new) if SOME_TOKENS in (old, new) else old == new
+
+
+def _best_known(old: str | None, new: str | None) -> str | None:
+    says_less = new is None or (new == SOME_TOKENS and old)
+    return old if says_less else new
 
 
 def _entry(name: str, form: str) -> str:

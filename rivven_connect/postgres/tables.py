@@ -9,7 +9,7 @@ A table whose topic may no longer match its rows is marked *stale*, and `capture
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping
+from collections.abc import Collection, Iterable, Mapping
 from contextlib import suppress
 from typing import Any, NamedTuple
 
@@ -218,6 +218,7 @@ class FollowedTables:
             digest(masks) if any(masks) else "",
             topic.masks.tokens,
             columns_digest({number: (name, forms[name].name) for number, name in table.names.items()}),
+            topic.masks.detection,
         )
 
     def _first_fingerprint(
@@ -253,8 +254,8 @@ class FollowedTables:
         followed.fingerprint = stored.continued_by(now)
         if topic.is_unused:
             return
-        if stored.partitions != now.partitions and table.key:
-            followed.flaws[Flaw.REPARTITIONED] = ""
+        if table.key:
+            followed.flaws |= _flaws_of_topic(stored, now, followed.flaws)
         if stored.has_renamed_column(now):
             followed.flaws[Flaw.RENAMED] = ""
         added = [table.names[number] for number in stored.added_columns(now)]
@@ -368,8 +369,8 @@ class FollowedTables:
             requests=old.requests if old else [label] if label is not None and lsn else [],
             fingerprint=now,
         )
-        if old and table.key and _was_repartitioned(old, now):
-            new.flaws[Flaw.REPARTITIONED] = ""
+        if old and table.key:
+            new.flaws |= _flaws_of_topic(old.fingerprint, now, old.flaws)
         self._note_columns(table, new)
         return new
 
@@ -489,10 +490,15 @@ def _key_at_change(
     return next((key for key in candidates if set(key) <= {column.name for column in columns}), None)
 
 
-def _was_repartitioned(old: FollowedTable, now: Fingerprint) -> bool:
-    if old.fingerprint is None or old.fingerprint.topic_id != now.topic_id:
-        return False
-    return Flaw.REPARTITIONED in old.flaws or old.fingerprint.partitions != now.partitions
+def _flaws_of_topic(stored: Fingerprint | None, now: Fingerprint, known: Collection[str]) -> dict[str, str]:
+    """Returns the flaws of a keyed table that no snapshot ends, but only a new topic."""
+    if stored is None or stored.topic_id != now.topic_id:
+        return {}
+    found = {
+        Flaw.REPARTITIONED: stored.partitions != now.partitions,
+        Flaw.DETECTION: stored.has_other_detection(now),
+    }
+    return {flaw: "" for flaw, is_new in found.items() if is_new or flaw in known}
 
 
 def _names(tables: Iterable[SourceTable]) -> list[str]:

@@ -36,6 +36,9 @@ class TopicMasks(NamedTuple):
     """Whether the runner reads the topic masked."""
     erased: bool = False
     """Whether an erasure order may have removed single records."""
+    detection: str | None = None
+    """Empty unless the broker stores only the keys in which it detects personal data as tokens. Then it
+    differs when those do."""
 
 
 class TopicState(NamedTuple):
@@ -139,7 +142,9 @@ class TopicStates:
             else:
                 self._api_paused_until = monotonic() + _AFTER_FAILURE_S
             return TopicMasks()
-        return TopicMasks(tokens, answer["on_read"], answer.get("erased", False))
+        only_detects = answer["on_detection"] and not tokens
+        detection = answer.get("key_form", SOME_TOKENS) if only_detects else ""
+        return TopicMasks(tokens, answer["on_read"], answer.get("erased", False), detection)
 
 
 def _tokens_of(api: AdminApi, topic: str, answer: Mapping[str, Any]) -> str:

@@ -245,6 +245,26 @@ def test_added_partitions_are_named_until_the_topic_is_replaced(shop):
         has_no_doubt(shop)
 
 
+def test_new_detection_that_may_mask_keys_is_named_until_the_topic_is_replaced(shop, admin):
+    config = {"patterns": ["email"], "actions": [{"type": "mask", "severity": "high"}]}
+    rule = {"name": shop.name, "topics": [shop.topic], "type": "DetectPii", "config": config}
+    with shop.streaming():
+        has_no_doubt(shop)
+        admin.add_data_rules([rule])
+        has_doubt(shop, "that it detects")
+    with shop.streaming(resnapshot={"orders": 1}):
+        has_doubt(shop, "that it detects")
+        delete_topic(shop.connection(), shop.topic)
+        shop.agrees()
+        has_no_doubt(shop)
+
+
+def test_runner_without_the_admin_api_says_that_it_cannot_know_the_masks(postgres, broker):
+    shop = Shop(postgres, broker)
+    with shop.streaming():
+        has_doubt(shop, "cannot tell whether the broker masks the keys")
+
+
 def test_new_mask_of_the_broker_on_keys_stops_only_its_table_until_it_is_removed(shop, admin):
     shop.sql(NOTES)
     with shop.streaming("orders", "notes"):
