@@ -285,8 +285,8 @@ audit:
   format: json
   # Event types recorded; starts, stops and the audit log's own events always are.
   events: [authentication, authorization, session, lifecycle, data_rule, residency, topic_create, topic_delete, topic_alter, records_delete, config_change, acl_change, user_change, token_change, role_change, policy_change, key_change, session_change, group_change, quota_change, cluster_change, schema_change, transform_change, bridge_change]
-  # How allowed requests are audited: first use plus later counts, or individually. One of: counts,
-  # each.
+  # How allowed requests and successful HTTP authentication are audited: first use plus later counts, or
+  # individually. One of: counts, each.
   allowed: counts
   # When required outputs fall behind: block requests, or drop their audit events and record the count.
   # One of: block, count.

@@ -321,6 +321,13 @@ class FloodGuard:
             return event
         return self._count_unnamed(group, account, event)
 
+    def admit_count(self, event: AuditEvent) -> AuditEvent | None:
+        """Like `admit`, for a count of repeats. A count of changes is always written."""
+        admitted = self.admit(event)
+        if admitted is None and event.event_type in CHANGES:
+            return event
+        return admitted
+
     def admit_change(self, event: AuditEvent) -> AuditEvent | None:
         """Like `admit`, for the intent or the result of a change."""
         if event.spared and not event.may_grant:

@@ -32,6 +32,7 @@ from rivven.audit.events import (
     principal_text,
 )
 from rivven.audit.flood_guard import AccountCharge, FairShareUsage, FloodGuard, refusal_event
+from rivven.audit.login_counts import RepeatedLogins
 from rivven.audit.repeated_change_counts import RepeatedChanges
 from rivven.audit.request_context import current_request_id
 from rivven.audit.sinks import AuditUnavailable, ShareUsedUp, SinkQueue
@@ -40,6 +41,7 @@ from rivven.core.fair_share import Ledger, allowance
 from rivven.core.time_slices import iterate_with_pauses
 from rivven.errors import ErrorCode
 from rivven.protocol.namespaces import tenant_of
+from rivven.types import Principal
 from rivven.workers.threads import Cancellable, Threads
 
 _log = logging.getLogger("rivven.audit")
@@ -89,9 +91,9 @@ A line takes about 30 µs.
 
 
 class TrailSettings(Struct, frozen=True):
-    """`types` selects the events to record. `each` records every allowed decision instead of counts. When
-    `backlog_max` events wait for a required sink, `block` makes requests wait; otherwise events are only
-    counted. The same applies to one principal that has used its fair share of the backlog
+    """`types` selects the events to record. `each` records every allowed decision and HTTP login instead of
+    counts. When `backlog_max` events wait for a required sink, `block` makes requests wait; otherwise events
+    are only counted. The same applies to one principal that has used its fair share of the backlog
     (`core.fair_share`).
     """
 
@@ -119,7 +121,7 @@ class OwnTrails(Protocol):
 
     def used_fair_shares(self) -> Iterator[FairShareUsage]: ...
     def counted(self, event: AuditEvent) -> None:
-        """Queues a count of repeated changes, even beyond the tenant's fair share of the queue."""
+        """Queues a count of repeated changes or logins, even beyond the tenant's fair share of the queue."""
         ...
 
     def charges(self) -> dict[str, list[AccountCharge]]:
@@ -174,6 +176,7 @@ class AuditTrail:
         self._decisions = Decisions(each=settings.each, now_ms=lambda: clock.now_ms())
         self.guard = FloodGuard(lambda: clock.now_ms(), self.count_coarse_event)
         self.repeats = RepeatedChanges(lambda: clock.now_ms())
+        self._logins = RepeatedLogins(lambda: clock.now_ms())
         self.metadata_version: Callable[[], object] = object
         """Returns a value that stays equal only while the metadata does not change."""
         self.idle_charges: dict[str, list[AccountCharge]] = {}
@@ -284,6 +287,11 @@ class AuditTrail:
         if event.tenant and self.tenants is not None:
             self.tenants.event(event)
         self.record(event)
+
+    def logged_in(self, login: AuditEvent, principal: Principal, credential: object) -> None:
+        """Queues a successful HTTP login like `event`, or counts it if it repeats an earlier one."""
+        if self._settings.each or not self._logins.count_if_repeated(login, principal, credential):
+            self.event(login)
 
     def record(self, event: AuditEvent) -> None:
         """Queues an audit event like `event`, but only for the operator's audit trail, and not for a
@@ -426,9 +434,16 @@ class AuditTrail:
         return behind or self.scarce() or any(queue.failure for queue in self._required)
 
     async def record_repeats(self, tenant: str | None = None, *, for_report: bool = False) -> None:
-        """Queues the open counts of repeated changes, or those of one tenant."""
-        async for lines in iterate_with_pauses(self.repeats.take(tenant)):
-            self._record_counted([replace(line, for_report=for_report) for line in lines])
+        """Queues the open counts of repeated changes and logins, or those of one tenant."""
+        for counts in (self.repeats, self._logins):
+            async for lines in iterate_with_pauses(counts.take(tenant)):
+                self._record_counted([replace(line, for_report=for_report) for line in lines])
+
+    def end_tenant(self, tenant: str) -> None:
+        """Ends a deleted tenant's counts of repeats. Only the operator's trail is left to take them."""
+        for counts in (self.repeats, self._logins):
+            for line in counts.end_tenant(tenant):
+                self.record(line)
 
     def _record_due_repeats(self, due: Iterator[list[AuditEvent]]) -> None:
         some = list(islice(due, LINES_AT_ONCE))
@@ -438,12 +453,12 @@ class AuditTrail:
             self._threads.soon(lambda: self._record_due_repeats(due))
 
     def _record_counted(self, lines: list[AuditEvent]) -> None:
-        # Unlike `event`, this drops nothing. `repeats` bounds the number of lines.
+        # Unlike `event`, this drops nothing. The memory of the counts bounds the number of lines.
         for line in lines:
             if line.tenant and self.tenants is not None:
                 self.tenants.counted(line)
-            if line.event_type in self._types:
-                self._enqueue(self.guard.admit(line) or line)
+            if line.event_type in self._types and (admitted := self.guard.admit_count(line)) is not None:
+                self._enqueue(admitted)
 
     def _note_refusal(self, change: AuditEvent, number: int) -> None:
         self.event(refusal_event(change, number))
@@ -523,8 +538,9 @@ class AuditTrail:
         counts, complete_ms = self._decisions.early_counts("", now_ms)
         if complete_ms == now_ms and self.tenants is not None:
             await self.tenants.record_hourly_counts()
-        self._counted += (counts, self.guard.early_counts())
+        self._counted.append(counts)
         await self.record_repeats("", for_report=True)
+        self._counted.append(self.guard.early_counts())  # Last, because it may have counted the others.
         await self._chain_all()
         self._complete_ms = complete_ms
 
@@ -651,6 +667,7 @@ class AuditTrail:
         else:
             self._hour = now_ms // HOUR_MS
             self._record_due_repeats(self.repeats.end_hour(self._fair_share_used))
+            self._record_due_repeats(self._logins.end_hour())
             self._end_hour()
         self._drain()
         self._checkpoint()

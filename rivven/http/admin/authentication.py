@@ -23,6 +23,7 @@ from rivven.http.remote_endpoint import HttpPeer
 from rivven.identity.authenticator import (
     CERTIFICATE_MECHANISM,
     Authenticated,
+    Credential,
     Deferred,
     Rejected,
     Step,
@@ -76,6 +77,13 @@ def protect_from_eviction(peer: HttpPeer, principal: Principal) -> None:
     if refusal := peer.take_slot(principal):
         raise Problem(429, refusal, headers=[("Retry-After", "1"), ("Connection", "close")])
     peer.trusted = True
+
+
+def _credential_key(credential: Credential) -> tuple[str, str, str, int]:
+    """Tells one principal's credentials apart. It has no time, which each check of a directory's password
+    would change.
+    """
+    return credential.kind, credential.issuer, credential.id, credential.version
 
 
 class RequestAuthentication:
@@ -173,7 +181,9 @@ class RequestAuthentication:
     def _audit_login(
         self, mechanism: str, peer: HttpPeer, realm: str, who: Authenticated | None = None, reason: str = ""
     ) -> None:
-        """Audit every failed login, and the first successful one of each connection."""
+        """Audit every failed login, and the first successful one of each connection. The trail counts the
+        repeats of those.
+        """
         if self._trail is not None:
             event = AuditEvent(
                 AUTHENTICATION,
@@ -186,7 +196,10 @@ class RequestAuthentication:
                 mechanism=mechanism,
                 details={"token_id": who.credential.token_id or None} if who else {},
             )
-            self._trail.event(in_realm(event, realm))
+            if who is None:
+                self._trail.event(in_realm(event, realm))
+            else:
+                self._trail.logged_in(in_realm(event, realm), who.principal, _credential_key(who.credential))
 
     def _authenticate_without_tls(self, authorization: Sequence[str]) -> tuple[Authenticated, str]:
         if authorization:

@@ -164,7 +164,8 @@ class TenantTrails:
     def counted(self, event: AuditEvent) -> None:
         if (topic := audit_topic_of(self._s.metadata.image, event.tenant)) is not None:
             outbox = self._get_or_create_outbox(event.tenant, topic)
-            self._enqueue_event(outbox.guard.admit(event) or event, topic, outbox, beyond_allowance=True)
+            if (admitted := outbox.guard.admit_count(event)) is not None:
+                self._enqueue_event(admitted, topic, outbox, beyond_allowance=True)
 
     def used_fair_shares(self) -> Iterator[FairShareUsage]:
         for outbox in self._outboxes.values():
@@ -323,11 +324,13 @@ class TenantTrails:
         outbox = self._outboxes.get(topic)
         complete_ms = self._complete_ms
         if outbox is None or outbox.guard.reports_may_fetch:
-            counts, complete_ms = self._decisions.early_counts(tenant, self._s.clock.now_ms())
+            began_ms = self._s.clock.now_ms()
+            await self._s.trail.record_repeats(tenant, for_report=True)  # The guard may have to count these.
+            counts, decided_ms = self._decisions.early_counts(tenant, self._s.clock.now_ms())
+            complete_ms = min(began_ms, decided_ms)
             self._record_decision_counts(
                 counts, [] if outbox is None else [(topic, outbox.guard.early_counts())]
             )
-            await self._s.trail.record_repeats(tenant, for_report=True)
         if self._recording:
             await asyncio.wait(self._recording)
         return complete_ms
@@ -339,14 +342,10 @@ class TenantTrails:
         for topic, outbox in list(self._outboxes.items()):
             if audit_topic_of(self._s.metadata.image, outbox.tenant) != topic:
                 del self._outboxes[topic]
-                self._flush_repeated_events(outbox.tenant)
+                self._s.trail.end_tenant(outbox.tenant)
                 self._waiting -= len(outbox.waiting)
                 if outbox.sending is not None:
                     outbox.sending.cancel()
-
-    def _flush_repeated_events(self, tenant: str) -> None:
-        for line in self._s.trail.repeats.end_tenant(tenant):
-            self._s.trail.record(line)
 
     # -- sending ---------------------------------------------------------------------------------------------
 
@@ -362,7 +361,7 @@ class TenantTrails:
             if audit_topic_of(self._s.metadata.image, outbox.tenant) != topic:
                 self._waiting -= len(outbox.waiting)
                 self._outboxes.pop(topic, None)
-                self._flush_repeated_events(outbox.tenant)
+                self._s.trail.end_tenant(outbox.tenant)
                 return
             try:
                 lines = lines or await self._next_lines(topic, outbox)
