@@ -5,14 +5,16 @@ a time, and has a deadline for every wait. A handler runs to its end even if its
 change is not left half done.
 
 A closed connection is freed, without the garbage collector, once its handler has ended. So nothing that it
-owns may refer back to it, except the deadline's timer, which `close` cancels.
+owns may refer back to it, except the deadline's timer and the socket's reader, which `close` cancels.
 """
 
 from __future__ import annotations
 
 import asyncio
 import contextlib
+import functools
 import socket
+import time
 from collections import deque
 from collections.abc import Callable, MutableMapping
 from email.utils import formatdate
@@ -73,6 +75,9 @@ Clients on uvloop drop what they have not decrypted yet when the TCP connection 
 
 READ_BYTES = 64 * 1024
 
+PARSES_PER_TURN = 4
+"""A client that always has more to send gives way after so many steps of h11. A small request needs three."""
+
 _PROXY_HEADER_STARTS = (b"PROXY ", b"\r\n\r\n\0\r\nQUIT\n")
 """How versions 1 and 2 of the PROXY protocol begin."""
 
@@ -81,6 +86,11 @@ _CLOSE = (b"connection", b"close")
 _log = get_logger("rivven.http")
 
 T = TypeVar("T")
+
+
+@functools.lru_cache(maxsize=1)
+def _http_date(second: int) -> bytes:
+    return formatdate(second, usegmt=True).encode()
 
 
 class HttpConnection:
@@ -100,6 +110,11 @@ class HttpConnection:
         self._start_checked = False
         self._step_bytes = 0
         """The bytes of the request's body that have come since its time limit last began."""
+        self._parses = 0
+        """The steps of h11 since the request began, or since this connection last gave way."""
+        self._unsent_head = b""
+        """An answer's head waits for the body, so that both leave in one TLS record and one packet."""
+        self._reader_added = False
         self._http = h11.Connection(h11.SERVER, HEAD_BYTES_MAX)
         self._loop = asyncio.get_running_loop()
         self._descriptor = transport.socket.fileno()
@@ -126,7 +141,7 @@ class HttpConnection:
             if not isinstance(request, h11.Request):
                 break
             self._set_deadline(REQUEST_SECONDS_MAX)
-            self._step_bytes = 0
+            self._step_bytes = self._parses = 0
             self.answering, self._head_only = True, request.method == b"HEAD"
             self._is_optional = (b"rivven-keep-alive", b"optional") in request.headers
             self._answered.clear()
@@ -135,7 +150,8 @@ class HttpConnection:
             await asyncio.wait([requests.spawn(answer, "HTTP request")])
             await self._refuse(500, b"Internal Server Error")
             self.answering = self._head_only = False
-            self._set_deadline(LINGER_SECONDS_MAX)
+            if http.their_state is h11.SEND_BODY:
+                self._set_deadline(LINGER_SECONDS_MAX)
             while http.their_state is h11.SEND_BODY:
                 await self._next_event()
             if self._stopping or http.our_state is not h11.DONE or http.their_state is not h11.DONE:
@@ -222,7 +238,8 @@ class HttpConnection:
             await self._answered.wait()
             return {"type": "http.disconnect"}
         if self._http.they_are_waiting_for_100_continue:
-            await self._write(h11.InformationalResponse(status_code=100, headers=[], reason="Continue"))
+            go_on = h11.InformationalResponse(status_code=100, headers=[], reason="Continue")
+            await self._write([self._encode(go_on)])
         with contextlib.suppress(OSError):
             event = await self._next_event()
             if isinstance(event, h11.Data):
@@ -243,16 +260,20 @@ class HttpConnection:
     async def _send(self, message: MutableMapping[str, Any]) -> None:
         if message["type"] == "http.response.start":
             status = HTTPStatus(message["status"])
-            headers = [(b"date", formatdate(usegmt=True).encode()), *message.get("headers", ())]
+            headers = [(b"date", _http_date(int(time.time()))), *message.get("headers", ())]
             is_last = self._stopping or (self._is_optional and self.is_crowded(self))
             if is_last and _CLOSE not in headers:  # Otherwise the next request could cross the close.
                 headers.append(_CLOSE)
-            await self._write(h11.Response(status_code=status, headers=headers, reason=status.phrase))
+            head = h11.Response(status_code=status, headers=headers, reason=status.phrase)
+            self._unsent_head = self._encode(head)
             return
+        parts, self._unsent_head = [self._unsent_head], b""
         if message.get("body") and not self._head_only:
-            await self._write(h11.Data(message["body"]))
+            parts.append(self._encode(h11.Data(message["body"])))
         if not message.get("more_body"):
-            await self._write(h11.EndOfMessage())
+            parts.append(self._encode(h11.EndOfMessage()))
+        await self._write(parts)
+        if not message.get("more_body"):
             self._answered.set()
 
     async def _refuse(self, status: int, text: bytes) -> None:
@@ -269,7 +290,10 @@ class HttpConnection:
     async def _next_event(self) -> object:
         """The next part of a request, or None after bytes that are not HTTP."""
         while True:
-            await asyncio.sleep(0)  # A client that always has more to send must not hold the loop.
+            self._parses += 1
+            if self._parses > PARSES_PER_TURN:
+                self._parses = 0
+                await asyncio.sleep(0)
             self._check_open()
             try:
                 event = self._http.next_event()
@@ -285,11 +309,15 @@ class HttpConnection:
         buffer = memoryview(bytearray(READ_BYTES))
         self._http.receive_data(bytes(buffer[: self._transport.receive_into(buffer)]))
 
-    async def _write(self, event: h11.Event) -> None:
-        """Send a part of an answer. It is dropped if the client has gone."""
+    def _encode(self, event: h11.Event) -> bytes:
+        """The bytes of a part of an answer, or none if the client has gone."""
+        return (self._http.send(event) or b"") if self._open else b""
+
+    async def _write(self, parts: list[bytes]) -> None:
+        """Send parts of an answer. They are dropped if the client has gone."""
         try:
             self._check_open()
-            unsent = deque(as_views([self._http.send(event) or b""]))
+            unsent = deque(as_views(parts))
             while unsent:
                 await self._retry_until_ready(lambda: self._transport.send(unsent))
         except OSError:
@@ -297,24 +325,32 @@ class HttpConnection:
 
     async def _retry_until_ready(self, attempt: Callable[[], T]) -> T:
         """Repeat an operation of the transport until it does not block."""
-        loop = self._loop
         while True:
             self._check_open()
             try:
                 return attempt()
             except WouldBlock as blocked:
                 writing = blocked.needs_write
-            ready = self._writable if writing else self._readable
-            ready.clear()
-            (loop.add_writer if writing else loop.add_reader)(self._descriptor, ready.set)
-            try:
-                await (self._wait_until_writable() if writing else ready.wait())
-            finally:
-                if self._open:  # Otherwise the descriptor may already belong to another connection.
-                    (loop.remove_writer if writing else loop.remove_reader)(self._descriptor)
+            await (self._wait_until_writable() if writing else self._wait_until_readable())
+
+    async def _wait_until_readable(self) -> None:
+        """The reader stays for the next request, which spares two system calls."""
+        self._readable.clear()
+        if not self._reader_added:
+            self._reader_added = True
+            self._loop.add_reader(self._descriptor, self._on_readable)
+        await self._readable.wait()
+
+    def _on_readable(self) -> None:
+        if self._readable.is_set():  # Nobody waits, and unread bytes would keep the loop spinning.
+            self._reader_added = False
+            self._loop.remove_reader(self._descriptor)
+        self._readable.set()
 
     async def _wait_until_writable(self) -> None:
         """Wait until the socket is writable, and note meanwhile whether the client reads at all."""
+        self._writable.clear()
+        self._loop.add_writer(self._descriptor, self._writable.set)
         try:
             while not self._writable.is_set():
                 now, undelivered = self._loop.time(), undelivered_bytes(self._transport.socket)
@@ -327,6 +363,8 @@ class HttpConnection:
                         await self._writable.wait()
         finally:
             self._sending = None
+            if self._open:  # Otherwise the descriptor may already belong to another connection.
+                self._loop.remove_writer(self._descriptor)
 
     def _check_open(self) -> None:
         if not self._open:

@@ -220,6 +220,37 @@ async def test_admin_server_answers_expect_100_continue(pki: Pki) -> None:
         writer.close()
 
 
+async def test_request_that_waits_behind_another_does_not_wake_the_loop(pki: Pki, monkeypatch) -> None:
+    entered, release, wakes = asyncio.Event(), asyncio.Event(), []
+    on_readable = connection.HttpConnection._on_readable
+
+    def counted(self) -> None:
+        wakes.append(1)
+        on_readable(self)
+
+    async def held(_call: AdminRequest) -> Raw:
+        entered.set()
+        await release.wait()
+        return Raw(b"done")
+
+    monkeypatch.setattr(connection.HttpConnection, "_on_readable", counted)
+    async with serving([replace(ROWS[0], handler=held)], pki) as served:
+        reader, writer = await served.connect()
+        writer.write(HELLO)
+        await entered.wait()
+        wakes.clear()
+        writer.write(HELLO)
+        for _ in range(100):
+            await asyncio.sleep(0)
+        assert len(wakes) <= 1
+        release.set()
+        for _ in range(2):
+            assert (await reader.readuntil(b"done")).startswith(b"HTTP/1.1 200")
+        writer.write(HELLO)  # The connection hears its socket again.
+        assert (await reader.readuntil(b"done")).startswith(b"HTTP/1.1 200")
+        writer.close()
+
+
 async def test_admin_response_larger_than_the_socket_buffers_arrives_complete(pki: Pki) -> None:
     body = bytes(range(256)) * 40_000
 
