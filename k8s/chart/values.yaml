@@ -71,6 +71,14 @@ listeners:
     port: null # 9095 for LoadBalancer. For NodePort 31092, and one more for each further pod.
     annotations: {} # $(POD_NAME) stands for the name of the pod.
     sourceRanges: [] # With LoadBalancer, the networks that may connect. By default all may.
+  # Records over HTTP, on a port that serves no administration. It needs an image of 0.8.0 or newer.
+  rest:
+    type: "" # ClusterIP, NodePort or LoadBalancer: the service NAME-rest.
+    port: null # The service's port: 8082. For NodePort it is the node port, which Kubernetes chooses by default.
+    hosts: [] # The names or addresses by which clients outside reach it, for the certificate and the port.
+    namespaces: [] # Other namespaces whose pods may connect to this port alone, or ["*"].
+    annotations: {}
+    sourceRanges: [] # With LoadBalancer, the networks that may connect. By default all may.
 # The service NAME, the bootstrap address for clients inside Kubernetes. It also serves the Admin API.
 service:
   type: ""

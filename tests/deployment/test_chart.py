@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import base64
 import functools
+import ipaddress
 import json
 import os
 
@@ -12,6 +13,7 @@ import yaml
 from cryptography import x509
 from cryptography.x509.verification import PolicyBuilder, Store
 
+from rivven.config.admin import RestConfig
 from rivven.config.broker_settings import BROKER_SETTINGS
 from rivven.config.load import load
 from rivven.peers.secret import Secret
@@ -35,6 +37,13 @@ EVERYTHING = {
     "listeners": {
         "internal": {"namespaces": ["shop"]},
         "external": {"type": "LoadBalancer", "domain": "example.com", "sourceRanges": ["192.0.2.0/24"]},
+        "rest": {
+            "type": "LoadBalancer",
+            "port": 443,
+            "hosts": ["records.example.org", "198.51.100.9"],
+            "namespaces": ["hooks"],
+            "sourceRanges": ["198.51.100.0/24"],
+        },
     },
 }
 
@@ -300,7 +309,55 @@ def test_helm_chart_network_policy_follows_the_listeners():
     assert sources("admin") == [*sources("kafka"), named("monitoring")]
     assert sources("peers") == [{"podSelector": made["NetworkPolicy/rivven"]["spec"]["podSelector"]}]
     assert sources("external") == [{"ipBlock": {"cidr": "192.0.2.0/24"}}]
+    assert sources("rest") == [*sources("kafka"), named("hooks"), {"ipBlock": {"cidr": "198.51.100.0/24"}}]
     assert configurations(made)[2]["listeners"][1]["advertised"] == "rivven-2.example.com:9095"
+
+
+def test_helm_chart_publishes_the_port_for_records_without_administration():
+    made = render(**EVERYTHING)
+    service = made["Service/rivven-rest"]["spec"]
+    assert service["ports"] == [{"name": "rest", "port": 443, "targetPort": "rest"}]
+    assert (service["type"], service["loadBalancerSourceRanges"]) == ("LoadBalancer", ["198.51.100.0/24"])
+    assert service["selector"] == made["Service/rivven"]["spec"]["selector"]
+    assert "type" not in made["Service/rivven"]["spec"]
+    assert {"name": "rest", "containerPort": 8082} in container(made)["ports"]
+    rest = RestConfig.model_validate(configurations(made)[0]["rest"])
+    assert rest.served_bind == ":8082"
+    for name in ("records.example.org", "rivven-rest", "rivven-rest.default.svc.cluster.local"):
+        assert name in rest.own_names
+        verify(made, x509.DNSName(name))
+    verify(made, x509.IPAddress(ipaddress.ip_address("198.51.100.9")))
+    assert "records.example.org" not in json.dumps(container(made)["env"]), "the Admin API's names"
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    ("rest", "port", "sources"),
+    [
+        ({"type": "ClusterIP"}, {}, [{"podSelector": {}}]),
+        ({"type": "NodePort", "port": 31082, "hosts": ["192.0.2.7"]}, {"nodePort": 31082}, None),
+    ],
+)
+def test_helm_chart_opens_the_port_for_records_as_far_as_its_service_reaches(rest, port, sources):
+    own = {"names": ["alias.example.org"], "allowed_origins": ["https://shop.example.org"]}
+    made = render(listeners={"rest": rest}, config={"rest": own})
+    assert made["Service/rivven-rest"]["spec"]["ports"] == [
+        {"name": "rest", "port": 8082, "targetPort": "rest", **port}
+    ]
+    [rule] = [
+        rule for rule in made["NetworkPolicy/rivven"]["spec"]["ingress"] if {"port": "rest"} in rule["ports"]
+    ]
+    assert (rule["ports"], rule.get("from")) == ([{"port": "rest"}], sources)
+    [configuration] = configurations(made)
+    assert {"alias.example.org", "rivven-rest"} <= set(configuration["rest"]["names"])
+    assert configuration["rest"]["allowed_origins"] == own["allowed_origins"]
+
+
+def test_helm_chart_has_no_port_for_records_by_default():
+    made = render()
+    assert "Service/rivven-rest" not in made
+    assert "rest" not in configurations(made)[0]
+    assert [port["name"] for port in container(made)["ports"]] == ["kafka", "admin"]
 
 
 @pytest.mark.parametrize("servers", [[], [{"ipBlock": {"cidr": "192.0.2.53/32"}}]], ids=["any", "named"])
@@ -389,6 +446,13 @@ def test_helm_chart_refuses_dynamic_loader_environment_variables(name):
         ({"layout": "standalone", "replicaCount": 3}, "is one node"),
         ({"persistence": {"size": "1Ti"}, "storage": {"size": "2Ti"}}, "not both"),
         ({"listeners": {"external": {"domain": "example.com"}}}, "needs a type"),
+        ({"listeners": {"rest": {"port": 443}}}, "rest needs a type"),
+        ({"listeners": {"rest": {"type": "LoadBalancer"}}}, "rest.hosts must"),
+        ({"listeners": {"rest": {"type": "ClusterIP", "sourceRanges": ["192.0.2.0/24"]}}}, "needs the type"),
+        (
+            {"listeners": {"rest": {"type": "ClusterIP"}}, "config": {"rest": {"enabled": False}}},
+            "the chart sets",
+        ),
         (
             {"replicaCount": 2, "listeners": {"external": {"type": "LoadBalancer", "addresses": ["a"]}}},
             "rivven-1",

@@ -20,6 +20,11 @@
   {{- $outside := dict "name" "external" "bind" (print $r.bindHost ":9095") "advertised" (printf "%s:%d" .pod.host .pod.port) "protocol" "sasl_ssl" }}
   {{- $_ := set $config "listeners" (append $config.listeners $outside) }}
 {{- end }}
+{{- if $r.rest.type }}
+  {{- $rest := $config.rest | default dict }}
+  {{- $names := concat $r.restNames ($rest.names | default list) | uniq }}
+  {{- $_ := set $config "rest" (merge (dict "enabled" true "bind" (print $r.bindHost ":8082") "names" $names) $rest) }}
+{{- end }}
 {{- if $r.cluster }}
   {{- $_ := set $config "node" (merge (dict "id" .pod.id) ($config.node | default dict)) }}
 {{- end }}

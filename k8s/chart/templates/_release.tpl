@@ -19,6 +19,7 @@ Decides what the values leave open, from what exists in Kubernetes, and puts the
   {{- $_ := set $r "service" (printf "%s.%s" $name $suffix) }}
   {{- $_ := set $r "nodes" (printf "%s-nodes.%s" $name $suffix) }}
   {{- $_ := set $r "external" ($v.listeners.external | default dict) }}
+  {{- $_ := set $r "rest" ($v.listeners.rest | default dict) }}
   {{- $_ := set $r "policy" (ne (toString $v.networkPolicy.enabled) "false") }}
   {{- if $v.serviceAccountLogins.enabled }}
     {{- $_ := set $r "audience" ($v.serviceAccountLogins.audience | default (printf "%s.%s.svc" $name .Release.Namespace)) }}
@@ -158,7 +159,7 @@ that restarts during a rollout reads the new ConfigMap with its old image.
 {{- $_ := set $r "drains" (and $r.cluster $secrets.admin (ne (toString $v.drain.enabled) "false") | empty | not) }}
 {{- end }}
 
-{{/* Sets `pods`, `advertised`, and the `hosts` and `ips` of the certificate. Wildcards cover the pods that scaling adds. */}}
+{{/* Sets `pods`, `advertised`, `restNames`, and the `hosts` and `ips` of the certificate. Wildcards cover the pods that scaling adds. */}}
 {{- define "rivven.addresses" }}
 {{- $r := .r }}
 {{- $external := $r.external }}
@@ -186,6 +187,12 @@ that restarts during a rollout reads the new ConfigMap with its old image.
 {{- $_ := set $r "adminNames" (concat (list $r.name $short (print $short ".svc") $r.service "localhost") (.Values.tls.extraNames | default list)) }}
 {{- $names := concat $r.adminNames (list (print "*." $r.nodes)) $addresses }}
 {{- with $external.domain }}{{ $names = append $names (print "*." .) }}{{ end }}
+{{- if $r.rest.type }}
+  {{- $inside := printf "%s-rest.%s" $r.name .Release.Namespace }}
+  {{- $full := printf "%s-rest%s" $r.name (trimPrefix $r.name $r.service) }}
+  {{- $_ := set $r "restNames" (concat (list (print $r.name "-rest") $inside (print $inside ".svc") $full "localhost") ($r.rest.hosts | default list)) }}
+  {{- $names = concat $names $r.restNames }}
+{{- end }}
 {{- $_ := set $r "hosts" list }}
 {{- $_ := set $r "ips" list }}
 {{- range uniq $names }}

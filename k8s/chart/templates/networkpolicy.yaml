@@ -31,6 +31,19 @@ spec:
         {{- end }}
       {{- end }}
     {{- end }}
+    {{- if $r.rest.type }}
+    - ports: [{port: rest}]
+      {{- if or (eq $r.rest.type "ClusterIP") $r.rest.sourceRanges }}
+      from:
+        - podSelector: {}
+        {{- range concat ((.Values.listeners.internal).namespaces | default list) ($r.rest.namespaces | default list) | uniq }}
+        - namespaceSelector: {{ ternary dict (dict "matchLabels" (dict "kubernetes.io/metadata.name" .)) (eq . "*") | toJson }}
+        {{- end }}
+        {{- range $r.rest.sourceRanges }}
+        - ipBlock: {cidr: {{ quote . }}}
+        {{- end }}
+      {{- end }}
+    {{- end }}
     {{- if .Values.serviceMonitor.enabled }}
     - from:
         - namespaceSelector:

@@ -34,6 +34,39 @@ spec:
     - {name: admin, port: 9094, targetPort: admin}
     - {name: peers, port: 9393, targetPort: peers}
     {{- end }}
+{{- with $r.rest.type }}
+---
+# Any node answers every request, so one service is enough.
+apiVersion: v1
+kind: Service
+metadata:
+  name: {{ $r.name }}-rest
+  labels: {{ merge (dict "app.kubernetes.io/component" "rest") $r.labels | toJson }}
+  {{- with $r.rest.annotations }}
+  annotations: {{ toJson . }}
+  {{- end }}
+spec:
+  type: {{ . }}
+  selector: {{ toJson $r.serviceSelector }}
+  {{- if eq . "LoadBalancer" }}
+  # The broker sees the client's address, for its limits, its audit trail and the network policy.
+  externalTrafficPolicy: Local
+  {{- with $r.rest.sourceRanges }}
+  loadBalancerSourceRanges: {{ toJson . }}
+  {{- end }}
+  {{- end }}
+  ports:
+    - name: rest
+      targetPort: rest
+      {{- if eq . "NodePort" }}
+      port: 8082
+      {{- with $r.rest.port }}
+      nodePort: {{ int . }}
+      {{- end }}
+      {{- else }}
+      port: {{ $r.rest.port | default 8082 | int }}
+      {{- end }}
+{{- end }}
 {{- range $pod := $r.pods }}
 {{- if $pod.host }}
 ---

@@ -62,6 +62,9 @@ spec:
             {{- if $r.external.type }}
             - {name: external, containerPort: 9095}
             {{- end }}
+            {{- if $r.rest.type }}
+            - {name: rest, containerPort: 8082}
+            {{- end }}
           startupProbe:
             httpGet: {path: /readyz, port: admin, scheme: HTTPS}
             periodSeconds: 2

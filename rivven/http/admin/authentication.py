@@ -162,7 +162,9 @@ class RequestAuthentication:
             return step
         reason = step.reason if isinstance(step, Rejected) else "the conversation needs a second message"
         self._audit_login(mechanism, peer, login.realm if login else "", reason=reason)
-        _log.warning("authentication from %s on admin by %s failed: %s", peer.host, mechanism, reason)
+        _log.warning(
+            "authentication from %s on %s by %s failed: %s", peer.host, peer.listener, mechanism, reason
+        )
         if not (isinstance(step, Rejected) and step.unavailable):
             await self._count_and_delay_failure(mechanism, peer)
         if isinstance(step, Rejected) and step.code is ErrorCode.REQUEST_TIMED_OUT:
