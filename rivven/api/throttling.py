@@ -37,6 +37,7 @@ from rivven.rights.quotas import (
     REQUEST_PERCENT,
     REQUESTS,
     WAIT_MAX_S,
+    Debt,
     Quotas,
     RateBucket,
     RequestRates,
@@ -193,19 +194,19 @@ class Throttling:
         self._metrics.throttled(PRODUCE_BYTES, WAIT_MAX_S)
         return _OVERDRAWN_MS
 
-    def debt_s(self, subject: Subject, topic: str, *, fetches: bool) -> float:
-        """Returns the seconds until a caller has repaid every quota that a Produce to the topic, or a Fetch
-        from it, would be charged to. Nothing is charged.
+    def debt(self, subject: Subject, topic: str, *, fetches: bool) -> Debt:
+        """Returns a caller's longest debt among the quotas that a Produce to the topic, or a Fetch from it,
+        would be charged to.
         """
         buckets = self._buckets_on_answer(subject, [topic], fetches=fetches)
         if not fetches:
             buckets += self._buckets_on_arrival(subject, [topic])
         now = self._clock.monotonic()
-        debts = [bucket.debt_s(now) for bucket in buckets]
+        debts = [Debt(bucket.debt_s(now), bucket.quota) for bucket in buckets]
         if (meter := self.meter_of(subject)) is not None:
             flows = [meter.fetched] if fetches else [meter.produced, meter.records]
-            debts.append(meter.wait_ms(meter.busy, *flows, told=False) / 1000)
-        return max(debts, default=0.0)
+            debts.append(meter.debt(meter.busy, *flows))
+        return max(debts, default=Debt())
 
     def produce_byte_rate(self, subject: Subject, topic: str) -> float:
         """Returns the lowest byte rate that limits a caller's Produce to the topic, or infinity."""

@@ -86,6 +86,13 @@ class RequestRates(Struct, frozen=True):
         return any((self.everybody, self.per_client, self.per_topic, self.per_address))
 
 
+class Debt(NamedTuple):
+    """The seconds until an overdrawn quota is repaid, and that quota's name in the metrics."""
+
+    seconds: float = 0.0
+    quota: str = ""
+
+
 class Limit(NamedTuple):
     """The quota that applies to a client: who shares its token bucket, and its rate per second."""
 

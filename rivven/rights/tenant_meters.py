@@ -35,6 +35,7 @@ from rivven.rights.quotas import (
     PRODUCE_BYTES,
     REQUEST_PERCENT,
     WAIT_MAX_S,
+    Debt,
     TokenBucket,
 )
 
@@ -217,6 +218,12 @@ class Meter:
             self.throttled_s += longest
             self.meters.throttled(cause, longest)
         return math.ceil(longest * 1000)
+
+    def debt(self, *flows: Flow) -> Debt:
+        """Like `wait_ms`, for a request that has used nothing yet. It also names the quota."""
+        now = self.meters.now()
+        self.meters.active[self] = now
+        return Debt(*max([self._charge(flow, now) for flow in flows]))
 
     def _charge(self, flow: Flow, now: float) -> tuple[float, str]:
         """Charges a usage counter's growth to its token buckets. Returns the longest wait in seconds, and the

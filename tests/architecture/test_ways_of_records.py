@@ -85,9 +85,11 @@ def test_check_detects_record_access_that_bypasses_the_topic_handle(text):
 
 
 def carries_records(module):
-    """It uses a log, a handle or a request with records, or is a client within `rivven connect`."""
+    """It uses a log, a handle, the relay or a request with records, or is a client in `rivven connect`."""
     if module.name.startswith("rivven_connect."):
         return "confluent_kafka" in module.imports()
+    if any(f"from rivven.http.relay.{name} import" in module.text for name in ("produce", "fetch")):
+        return True
     if not any(word in module.text for word in (*CARRIERS, ".reader", ".writer.append")):
         return False  # Parsing all modules would take seconds.
     for node in module.of(ast.Name, ast.Attribute):

@@ -2,13 +2,10 @@
 
 from __future__ import annotations
 
-import asyncio
-import math
-from collections.abc import Awaitable, Callable
-from functools import partial
-from typing import TYPE_CHECKING, TypeVar
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
+from typing import TYPE_CHECKING
 
-from rivven.api.fetch import READ_COMMITTED
 from rivven.cluster.metadata.tenants.topic_sharing import export_granting_read
 from rivven.cluster.metadata.topic_settings import running_config
 from rivven.cluster.metadata.topics import Topics
@@ -17,9 +14,11 @@ from rivven.features.caches.index import max_ttl_ms
 from rivven.features.caches.questions import FindCacheKey
 from rivven.http.admin.problem_details import Problem
 from rivven.http.admin.routes import AdminRequest
-from rivven.http.relay.in_process_client import Kafka, raise_on_error
-from rivven.protocol import messages as m
-from rivven.protocol.api import ApiKey
+from rivven.http.relay.debts import InDebt
+from rivven.http.relay.fetch import fetch
+from rivven.http.relay.in_process_client import Kafka
+from rivven.http.relay.leaders import PATIENCE_S, UNAVAILABLE, Leaders
+from rivven.http.relay.produce import produce
 from rivven.protocol.namespaces import realm_of
 from rivven.records.batch import parse_header, read_records
 from rivven.records.cache_entries import cache_value, entry_batch, is_small, partition_of
@@ -30,23 +29,28 @@ from rivven_shared.names import CACHE_PREFIX
 if TYPE_CHECKING:
     from rivven.features.data_rules.topic_rules import TopicRules
 
-TIMEOUT_MS = 8_000
-"""How long a put waits for the in-sync replicas, and how long any call waits for a leader."""
-
 _NO_LEADER = (
     ErrorCode.NOT_LEADER_OR_FOLLOWER,
     ErrorCode.LEADER_NOT_AVAILABLE,
     ErrorCode.BROKER_NOT_AVAILABLE,
     ErrorCode.UNKNOWN_TOPIC_OR_PARTITION,  # The leader may hear of a new cache later than this node.
 )
-_STATUS = {
-    ErrorCode.MESSAGE_TOO_LARGE: 413,
-    ErrorCode.RECORD_LIST_TOO_LARGE: 413,
-    ErrorCode.NOT_ENOUGH_REPLICAS: 503,
-    ErrorCode.NOT_ENOUGH_REPLICAS_AFTER_APPEND: 503,
-} | dict.fromkeys(_NO_LEADER, 503)
+"""The errors after which a key is looked up again."""
 
-T = TypeVar("T")
+
+@contextmanager
+def _as_problems() -> Iterator[None]:
+    """Gives the errors of a read or a write the statuses that the Admin API's table lacks."""
+    try:
+        yield
+    except InDebt as error:
+        raise Problem(429, error.message, error=error.code.name, headers=error.headers) from None
+    except RivvenError as error:
+        if error.code in (ErrorCode.MESSAGE_TOO_LARGE, ErrorCode.RECORD_LIST_TOO_LARGE):
+            raise Problem(413, error.message, error=error.code.name) from None
+        if error.code in UNAVAILABLE:
+            raise Problem(503, error.message, error=error.code.name) from None
+        raise
 
 
 class CacheEntry:
@@ -65,6 +69,7 @@ class CacheEntry:
         self._stored = self._name if call.translation is None else call.translation.stored_topic(self._name)
         if (topic := kafka.metadata.image.topics.get(self._stored)) is None:
             raise UnknownTopicOrPartition("there is no such cache")
+        self._topic = kafka.topic(call, self._name)
         self._settings = topic.configs
         self._partition = partition_of(key, topic.partitions)
         self._earlier_counts = kafka.metadata.image.of(Topics).earlier_counts.get(topic.topic_id, ())
@@ -73,8 +78,10 @@ class CacheEntry:
     async def get(self) -> bytes | None:
         """Returns the key's value, or None if it is missing or expired."""
         self._require_unmasked_key()
-        await self._require_unchanged_key(None)
-        return await self._retry_at_leader(self._partition, self._read)
+        with _as_problems():
+            await self._kafka.require_quota(self._call, self._stored, fetches=True)
+            await self._require_unchanged_key(None)
+            return await self._read_at_leader()
 
     async def put(self, value: bytes, ttl_ms: int | None) -> None:
         """Writes the value, and returns once the in-sync replicas have it."""
@@ -84,23 +91,23 @@ class CacheEntry:
         )
         if ttl_ms is not None and longest_ms is not None and ttl_ms > longest_ms:
             raise InvalidRequest(f"a cache entry's ttl must be at most the cache's own ttl, {longest_ms} ms")
-        await self._require_unchanged_key(ttl_ms or longest_ms)
-        await self._replace_entry(entry_batch(self._key, value, self._call.now_ms, ttl_ms or longest_ms))
+        await self._replace_entry(value, ttl_ms or longest_ms)
 
     async def delete(self) -> None:
-        await self._require_unchanged_key(None)
-        await self._replace_entry(entry_batch(self._key, None, self._call.now_ms, None))
+        await self._replace_entry(None, None)
 
-    async def _replace_entry(self, batch: bytearray) -> None:
-        """Writes a batch to the key's partition, after a tombstone to each partition that it has had before.
+    async def _replace_entry(self, value: bytes | None, ttl_ms: int | None) -> None:
+        """Writes a value to the key's partition, after a tombstone to each partition that it has had before.
 
         Adding partitions again can move the key back to one of those, where its old value would be found.
         """
         former = {partition_of(self._key, count) for count in self._earlier_counts} - {self._partition}
-        for partition in sorted(former):
-            tombstone = entry_batch(self._key, None, self._call.now_ms, None)
-            await self._retry_at_leader(partition, partial(self._write, partition, tombstone))
-        await self._retry_at_leader(self._partition, partial(self._write, self._partition, batch))
+        with _as_problems():
+            await self._kafka.require_quota(self._call, self._stored, fetches=False)
+            await self._require_unchanged_key(ttl_ms)
+            if former:
+                await self._write(sorted(former), entry_batch(self._key, None, self._call.now_ms, None))
+            await self._write([self._partition], entry_batch(self._key, value, self._call.now_ms, ttl_ms))
 
     def _require_unmasked_key(self) -> None:
         """Raises a 403 if a mask hides the cache's keys from the caller, who could otherwise test guesses."""
@@ -129,53 +136,42 @@ class CacheEntry:
             reason = "a rule on write changes this key or its expiry; a mask on a cache needs `key: clear`"
             raise Problem(409, reason, error=ErrorCode.POLICY_VIOLATION.name)
 
-    async def _retry_at_leader(self, partition: int, attempt: Callable[[int], Awaitable[T]]) -> T:
-        now = asyncio.get_running_loop().time
-        deadline = now() + TIMEOUT_MS / 1000
+    async def _write(self, partitions: list[int], batch: bytearray) -> None:
+        batches = [(partition, batch) for partition in partitions]
+        for produced in await produce(self._kafka, self._call, self._topic, batches, refuse_in_debt=True):
+            produced.stored_offset()
+
+    async def _read_at_leader(self) -> bytes | None:
+        leaders = Leaders(self._kafka, self._call, self._topic, PATIENCE_S)
         while True:
             try:
-                return await attempt(self._kafka.leader(self._stored, partition))
+                return await self._read(self._kafka.leader(self._stored, self._partition))
             except RivvenError as error:
-                if error.code not in _STATUS or self._stored not in self._kafka.metadata.image.topics:
+                if error.code not in _NO_LEADER:
                     raise
-                if error.code not in _NO_LEADER or now() > deadline:
-                    raise Problem(_STATUS[error.code], error.message, error=error.code.name) from None
-            await asyncio.sleep(0.1)
-
-    async def _write(self, partition: int, batch: bytearray, leader: int) -> None:
-        kind = m.ProduceRequest
-        partitions = [kind.PartitionProduceData(index=partition, records=bytes(batch))]
-        topics = [kind.TopicProduceData(name=self._name, partition_data=partitions)]
-        request = kind(acks=-1, timeout_ms=TIMEOUT_MS, topic_data=topics)
-        response: m.ProduceResponse = await self._kafka.send(self._call, ApiKey.PRODUCE, request, leader)
-        raise_on_error(response.responses[0].partition_responses[0])
+                leaders.require_topic()
+                if not await leaders.pause():
+                    raise Problem(503, error.message, error=error.code.name) from None
 
     async def _read(self, leader: int) -> bytes | None:
         question = FindCacheKey(self._call.subject, self._stored, self._partition, self._key)
         missed = -1
         # Between lookup and fetch, compaction may remove the record in favour of a newer one.
         while (offset := await self._kafka.questions.ask(leader, question)) not in (-1, missed):
-            if (value := await self._fetch_value_at_offset(leader, offset)) is not None:
+            if (value := await self._fetch_value_at_offset(offset)) is not None:
                 return value
             missed = offset
         return None
 
-    async def _fetch_value_at_offset(self, leader: int, offset: int) -> bytes | None:
-        kind = m.FetchRequest
-        asked = kind.FetchPartition(partition=self._partition, fetch_offset=offset, partition_max_bytes=1)
-        topics = [kind.FetchTopic(topic=self._name, partitions=[asked])]
-        request = kind(isolation_level=READ_COMMITTED, topics=topics)
-        response: m.FetchResponse = raise_on_error(
-            await self._kafka.send(self._call, ApiKey.FETCH, request, leader)
+    async def _fetch_value_at_offset(self, offset: int) -> bytes | None:
+        offsets = {self._partition: offset}
+        found = await fetch(
+            self._kafka, self._call, self._topic, offsets, 1, refuse_in_debt=True, patience_s=0
         )
-        entry = response.responses[0].partitions[0]
-        if entry.error_code == ErrorCode.OFFSET_OUT_OF_RANGE:
+        fetched = found[self._partition]
+        if fetched.is_out_of_range:
             return None
-        job = bytes(raise_on_error(entry).records or b""), offset, self._key
-        if not job[0] and response.throttle_time_ms:  # A namespace far over its quota gets no bytes.
-            retry = [("Retry-After", str(math.ceil(response.throttle_time_ms / 1000)))]
-            reason = "the quota consumer_byte_rate is used up for now"
-            raise Problem(429, reason, error=ErrorCode.THROTTLING_QUOTA_EXCEEDED.name, headers=retry)
+        job = fetched.checked().batches, offset, self._key
         if not job[0]:
             raise RivvenError(
                 "the leader of the cache's partition is catching up; try again",

@@ -22,9 +22,8 @@ from rivven.features.data_rules.routes.pii import PiiFindings, ScanQuery, ScanSt
 from rivven.features.data_rules.topic_rules import TopicRules
 from rivven.http.admin.pagination import LIMIT_MAX
 from rivven.http.admin.routes import AdminRequest
-from rivven.http.relay.in_process_client import Kafka, raise_on_error, stored_topic
-from rivven.protocol import messages as m
-from rivven.protocol.api import ApiKey
+from rivven.http.relay.fetch import fetch
+from rivven.http.relay.in_process_client import Kafka, stored_topic
 from rivven.records.batch import iterate_batches
 from rivven.rules.rule import DataRule, DetectPii, TextPattern
 
@@ -96,20 +95,14 @@ class _ScanStep:
         return found[topic_partition]
 
     async def _read(self, partition: int, offset: int, end: int) -> int:
-        kind, name = m.FetchRequest, self._topic.name
-        asked = kind.FetchPartition(
-            partition=partition, fetch_offset=offset, partition_max_bytes=_FETCH_BYTES
+        found = await fetch(
+            self._kafka, self._call, self._topic, {partition: offset}, _FETCH_BYTES, committed=False
         )
-        request = kind(topics=[kind.FetchTopic(topic=name, partitions=[asked])])
-        leader = self._kafka.leader(stored_topic(self._call, name), partition)
-        response: m.FetchResponse = raise_on_error(
-            await self._kafka.send(self._call, ApiKey.FETCH, request, leader)
-        )
-        entry = response.responses[0].partitions[0]
-        gone = entry.error_code == ErrorCode.OFFSET_OUT_OF_RANGE  # Retention may have deleted it.
-        if gone and (start := await self._offset(partition, EARLIEST)) > offset:
+        fetched = found[partition]
+        # Retention may have deleted the records meanwhile.
+        if fetched.is_out_of_range and (start := await self._offset(partition, EARLIEST)) > offset:
             return start
-        if not (records := raise_on_error(entry).records):
+        if not (records := fetched.checked().batches):
             await asyncio.sleep(0.05)  # The node is short of memory, or a new leader is catching up.
             return offset
         for batches, offset in _split_into_jobs(memoryview(records)):

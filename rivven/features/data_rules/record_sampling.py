@@ -7,11 +7,12 @@ from __future__ import annotations
 
 from rivven.api.fetch import READ_COMMITTED
 from rivven.api.offsets import EARLIEST, LATEST
+from rivven.cluster.metadata.topic_state import Topic
 from rivven.errors import ErrorCode, RivvenError
 from rivven.http.admin.routes import AdminRequest
-from rivven.http.relay.in_process_client import Kafka, partitions_of, raise_on_error, stored_topic
-from rivven.protocol import messages as m
-from rivven.protocol.api import ApiKey
+from rivven.http.relay.fetch import Fetched, fetch
+from rivven.http.relay.in_process_client import Kafka, partitions_of
+from rivven.http.relay.leaders import UNAVAILABLE
 from rivven.records.record import Record
 from rivven.workers.pool import WorkerPool
 
@@ -42,7 +43,8 @@ class RecordSample:
 
     async def _sample(self, limit: int, *, spread: bool, oldest: bool) -> list[tuple[int, Record]]:
         kafka, call = self._kafka, self._call
-        partitions = partitions_of(kafka.topic(call, self._topic))
+        topic = kafka.topic(call, self._topic)
+        partitions = partitions_of(topic)
         ends = await kafka.offsets(call, partitions, LATEST, READ_COMMITTED)
         starts = await kafka.offsets(call, ends, EARLIEST)
         if len(starts) < len(partitions):
@@ -57,33 +59,20 @@ class RecordSample:
                 break
             # Go back twice as far, because transaction markers take offsets too.
             offset = starts[partition] if oldest else max(starts[partition], ends[partition] - 2 * wanted)
-            data, aborted = await self._fetch(partition[1], offset)
-            job = data, aborted, wanted, room, oldest
+            fetched = await self._fetch(topic, partition[1], offset)
+            job = fetched.batches, fetched.aborted, wanted, room, oldest
             records, room, skipped = await self._workers.run("sample_records", *job)
             if skipped:
                 self.notes.append(f"{skipped} records of partition {partition[1]} are too large for a trial")
             found += [(partition[1], Record(*each)) for each in (records if oldest else reversed(records))]
         return found
 
-    async def _fetch(self, partition: int, offset: int) -> tuple[bytes, list[tuple[int, int]]]:
-        kind = m.FetchRequest
-        asked = kind.FetchPartition(
-            partition=partition, fetch_offset=offset, partition_max_bytes=SAMPLE_BYTES_MAX
-        )
-        topics = [kind.FetchTopic(topic=self._topic, partitions=[asked])]
-        request = kind(isolation_level=READ_COMMITTED, topics=topics)
-        leader = self._kafka.leader(stored_topic(self._call, self._topic), partition)
-        response: m.FetchResponse = raise_on_error(
-            await self._kafka.send(self._call, ApiKey.FETCH, request, leader)
-        )
-        entry = response.responses[0].partitions[0]
-        if entry.error_code in (ErrorCode.NOT_LEADER_OR_FOLLOWER, ErrorCode.OFFSET_OUT_OF_RANGE):
+    async def _fetch(self, topic: Topic, partition: int, offset: int) -> Fetched:
+        found = await fetch(self._kafka, self._call, topic, {partition: offset}, SAMPLE_BYTES_MAX)
+        fetched = found[partition]
+        if fetched.is_out_of_range or (fetched.error is not None and fetched.error.code in UNAVAILABLE):
             raise RivvenError(
                 "the partition's leader or offsets have changed while its records were sampled; try again",
                 ErrorCode.BROKER_NOT_AVAILABLE,
             )
-        aborted = [
-            (each.first_offset, each.producer_id) for each in raise_on_error(entry).aborted_transactions or ()
-        ]
-        assert not isinstance(entry.records, list)  # Only a response being encoded holds a list.
-        return bytes(entry.records or b""), aborted
+        return fetched.checked()

@@ -1,8 +1,13 @@
-"""Writes a share partition's dead letters, by Kafka requests in the name of the group's writer."""
+"""Writes a share partition's dead letters, by Kafka requests in the name of the group's writer.
+
+No request waits for a leader. The caller tries again, and so checks the rights, masks and erasures anew.
+"""
 
 from __future__ import annotations
 
 from contextlib import suppress
+
+from msgspec.structs import replace
 
 from rivven.app.services import Services
 from rivven.audit.request_context import CURRENT
@@ -21,7 +26,9 @@ from rivven.features.dead_letters.batch_builder import (
     split_missing_ranges,
 )
 from rivven.features.dead_letters.erasure_guard import ErasureGuard
-from rivven.http.relay.in_process_client import OnBehalf, raise_on_error
+from rivven.http.relay.fetch import fetch
+from rivven.http.relay.in_process_client import OnBehalf
+from rivven.http.relay.produce import produce
 from rivven.protocol import messages as m
 from rivven.protocol.api import ApiKey
 from rivven.protocol.namespaces import prefix_of, strip_namespace_prefix
@@ -169,28 +176,29 @@ class LetterSender:
 
     async def _fetch(self, offset: int, client_id: str = "") -> tuple[bytes, int]:
         """Returns batches from `offset` on, or none and an offset below which the records are gone."""
-        kind = m.FetchRequest
-        asked = kind.FetchPartition(
-            partition=self._index, fetch_offset=offset, partition_max_bytes=BATCH_BYTES
+        found = await fetch(
+            self._kafka,
+            self._writer,
+            self._source,
+            {self._index: offset},
+            BATCH_BYTES,
+            committed=False,
+            patience_s=0,
+            client_id=client_id,
         )
-        request = kind(topics=[kind.FetchTopic(topic=self._origin[0], partitions=[asked])])
-        leader = self._kafka.leader(self._source.name, self._index)
-        response = raise_on_error(
-            await self._kafka.send(self._writer, ApiKey.FETCH, request, leader, client_id)
-        )
-        entry = response.responses[0].partitions[0]
-        if entry.error_code == ErrorCode.OFFSET_OUT_OF_RANGE:
-            return b"", max(offset + 1, entry.log_start_offset)
-        if not raise_on_error(entry).records:
+        fetched = found[self._index]
+        if fetched.is_out_of_range:
+            return b"", max(offset + 1, fetched.log_start)
+        if not fetched.checked().batches:
             raise RivvenError(
                 "the failed records cannot be read yet: the partition's leader is catching up,"
                 " or a quota is used up",
                 ErrorCode.LEADER_NOT_AVAILABLE,
             )
-        return bytes(entry.records), offset
+        return fetched.batches, offset
 
     async def _produce(self, target: Topic, failed: list[Failed], data: bytes, omitted: str) -> int:
-        s, kind, index = self._s, m.ProduceRequest, self._index % target.partitions
+        s, index = self._s, self._index % target.partitions
         bytes_max = min(BATCH_BYTES, rights.effective_topic_config(s, target).max_message_bytes)
         seal_key = b"" if (rules := s.handles.rules_of(target.name)) is None else await rules.seal_key()
         if rules is not None:  # A mask lets sealed headers pass, and other rules would refuse or report them.
@@ -205,17 +213,11 @@ class LetterSender:
             batch, count = dead_letters(*job)
         else:
             batch, count = await s.client_workers.run("dead_letters", *job)
-        partitions = [kind.PartitionProduceData(index=index, records=batch)]
-        topics = [kind.TopicProduceData(name=strip_namespace_prefix(target.name), partition_data=partitions)]
-        request = kind(acks=-1, timeout_ms=TIMEOUT_MS, topic_data=topics)
-        leader = self._kafka.leader(target.name, index)
         copied = [offset for offset in copies[:count] if offset not in listed]
-        try:
-            response = await self._kafka.send(self._writer, ApiKey.PRODUCE, request, leader)
-            raise_on_error(response.responses[0].partition_responses[0])
-        except RivvenError as error:
-            if error.code not in _BAD_CONTENT:  # After a time-out, the letters may be stored all the same.
-                await self._guard.check_written(self._source, self._index, copied, target.name)
-            raise
-        await self._guard.check_written(self._source, self._index, copied, target.name)
+        local = replace(target, name=strip_namespace_prefix(target.name))
+        (produced,) = await produce(self._kafka, self._writer, local, [(index, batch)], patience_s=0)
+        # After a time-out, the letters may be stored all the same.
+        if produced.error is None or produced.error.code not in _BAD_CONTENT:
+            await self._guard.check_written(self._source, self._index, copied, target.name)
+        produced.stored_offset()
         return count

@@ -27,14 +27,13 @@ from rivven.http.admin.problem_details import Problem, from_error
 from rivven.http.admin.routes import AdminRequest, AnyRoute, Input, Raw, Route, missing_right_problem
 from rivven.http.console.data_rules import ConsoleRules
 from rivven.http.console.messages import FETCH_BYTES
-from rivven.http.console.records import TIMEOUT_MS
-from rivven.http.relay.in_process_client import Kafka, partitions_of, raise_on_error
+from rivven.http.relay.fetch import fetch
+from rivven.http.relay.in_process_client import Kafka, partitions_of
+from rivven.http.relay.produce import produce
 from rivven.http.views.consumers import Consumers, is_share
 from rivven.http.views.job_states import JobStates
 from rivven.http.views.redrive_state import RedriveFacts
 from rivven.http.views.responses import ROWS_MAX, TEXT_LENGTH_MAX, Index, Name, Number, answer
-from rivven.protocol import messages as m
-from rivven.protocol.api import ApiKey
 from rivven.records.batch import build_batch
 from rivven.records.compression import LZ4, NONE
 from rivven.records.record import Record
@@ -147,25 +146,25 @@ class _ConsoleLogs:
         client_id: str = "",
     ) -> tuple[list[tuple[Any, ...]], int]:
         """Send one Fetch request for `offsets` of a partition, and decode it with `whole_records`."""
-        kafka, call, kind = self._kafka, self._call, m.FetchRequest
-        asked = kind.FetchPartition(
-            partition=partition, fetch_offset=offsets.start, partition_max_bytes=FETCH_BYTES
+        kafka, call = self._kafka, self._call
+        answers = await fetch(
+            kafka,
+            call,
+            kafka.topic(call, topic),
+            {partition: offsets.start},
+            FETCH_BYTES,
+            client_id=client_id,
         )
-        topics = [kind.FetchTopic(topic=topic, partitions=[asked])]
-        request = kind(isolation_level=READ_COMMITTED, topics=topics)
-        leader = kafka.leader(call.stored_topic(topic), partition)
-        response = raise_on_error(await kafka.send(call, ApiKey.FETCH, request, leader, client_id))
-        entry = response.responses[0].partitions[0]
-        expired = entry.error_code == ErrorCode.OFFSET_OUT_OF_RANGE  # Retention may have come meanwhile.
-        if expired and (start := (await self.ranges(topic))[partition].start) > offsets.start:
+        fetched = answers[partition]
+        # Retention may have come meanwhile.
+        if fetched.is_out_of_range and (start := (await self.ranges(topic))[partition].start) > offsets.start:
             return [], start
-        if raise_on_error(entry).last_stable_offset < offsets.stop:
+        if fetched.checked().stable_end < offsets.stop:
             raise RivvenError(f"the new leader of {topic} is catching up", ErrorCode.OFFSET_NOT_AVAILABLE)
-        if not entry.records:  # A quota may have emptied the answer, so the records must not count as gone.
+        if not fetched.batches:  # A quota may have emptied the answer, so the records must not count as gone.
             await asyncio.sleep(PAUSE_SECONDS)
             return [], offsets.start
-        aborted = [(each.first_offset, each.producer_id) for each in entry.aborted_transactions or ()]
-        job = bytes(entry.records), aborted, offsets.start, offsets.stop, only, limit
+        job = fetched.batches, fetched.aborted, offsets.start, offsets.stop, only, limit
         found: tuple[list[tuple[Any, ...]], int] = await self._workers.run("whole_records", *job)
         return found
 
@@ -176,19 +175,16 @@ class _ConsoleLogs:
         raise Problem(422, f"{topic} is compacted, and must be searched for tombstones; {_USE_THE_COMMAND}")
 
     async def send(self, topic: str, partition: int, record: ReadRecord) -> None:
-        kafka, call, kind, index = self._kafka, self._call, m.ProduceRequest, max(partition, 0)
+        kafka, call = self._kafka, self._call
         # A record that came compressed may fit into its topic only so.
         codec = LZ4 if len(record.value or b"") >= COMPRESSED_FROM_BYTES else NONE
         new = Record(0, call.now_ms, record.key, record.value, record.headers or ())
-        data = [kind.PartitionProduceData(index=index, records=bytes(build_batch([new], codec=codec)))]
-        topics = [kind.TopicProduceData(name=topic, partition_data=data)]
-        request = kind(acks=-1, timeout_ms=TIMEOUT_MS, topic_data=topics)
-        leader = kafka.leader(call.stored_topic(topic), index)
-        entry = (await kafka.send(call, ApiKey.PRODUCE, request, leader)).responses[0].partition_responses[0]
-        if entry.error_code in _BAD_CONTENT:
-            reason = entry.error_message or ErrorCode(entry.error_code).name
-            raise Stuck(f"the topic {topic} refuses the dead letter that is sent back to it: {reason}")
-        raise_on_error(entry)
+        batches = [(max(partition, 0), build_batch([new], codec=codec))]
+        # An erasure may be ordered during a wait for a leader, so the letter must be judged anew.
+        (produced,) = await produce(kafka, call, kafka.topic(call, topic), batches, patience_s=0)
+        if (error := produced.error) is not None and error.code in _BAD_CONTENT:
+            raise Stuck(f"the topic {topic} refuses the dead letter that is sent back to it: {error.message}")
+        produced.stored_offset()
 
     async def fate(self, topic: str, partition: int, offset: int) -> str:
         return await self._facts.fate(self._call, topic, partition, offset)

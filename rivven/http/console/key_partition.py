@@ -14,9 +14,8 @@ from rivven.cluster.metadata.topic_state import Topic
 from rivven.errors import RivvenError
 from rivven.http.admin.problem_details import Problem
 from rivven.http.admin.routes import AdminRequest
-from rivven.http.relay.in_process_client import Kafka, partitions_of, raise_on_error, stored_topic
-from rivven.protocol import messages as m
-from rivven.protocol.api import ApiKey
+from rivven.http.relay.fetch import fetch
+from rivven.http.relay.in_process_client import Kafka, partitions_of, stored_topic
 from rivven.records.cache_entries import partition_of
 from rivven.records.key_placement import KeyEvidence, KeySample
 from rivven.types import Operation, ResourceType
@@ -83,15 +82,17 @@ class _TopicSampler:
 
         Uncommitted records count too, because their producers have hashed their keys all the same.
         """
-        kind, evidence = m.FetchRequest, self._evidence
-        asked = kind.FetchPartition(
-            partition=partition, fetch_offset=offset, partition_max_bytes=SAMPLE_BYTES
+        evidence = self._evidence
+        found = await fetch(
+            self._kafka,
+            self._call,
+            self._topic,
+            {partition: offset},
+            SAMPLE_BYTES,
+            committed=False,
+            patience_s=0,
         )
-        request = kind(topics=[kind.FetchTopic(topic=self._topic.name, partitions=[asked])])
-        leader = self._kafka.leader(self._stored, partition)
-        response = raise_on_error(await self._kafka.send(self._call, ApiKey.FETCH, request, leader))
-        batches = bytes(raise_on_error(response.responses[0].partitions[0]).records or b"")
-        job = batches, offset, evidence.key, partition, evidence.partitions
+        job = found[partition].checked().batches, offset, evidence.key, partition, evidence.partitions
         sample = KeySample(*await self._workers.run("sample_keys", *job))
         evidence.add_sample(partition, sample)
         return sample.following

@@ -28,10 +28,9 @@ from rivven.http.admin.problem_details import Problem, from_error, not_found
 from rivven.http.admin.routes import AdminRequest, AnyRoute, Input, Raw, Route
 from rivven.http.console.data_rules import ConsoleRules
 from rivven.http.console.schemas import ConsoleSchemas
-from rivven.http.relay.in_process_client import Kafka, partitions_of, raise_on_error, stored_topic
+from rivven.http.relay.fetch import fetch
+from rivven.http.relay.in_process_client import Kafka, partitions_of
 from rivven.http.views.responses import INT64_MAX, ROWS_MAX, TEXT_LENGTH_MAX, Name, Number, answer
-from rivven.protocol import messages as m
-from rivven.protocol.api import ApiKey
 from rivven.records.field_conditions import FieldCondition
 from rivven.records.search import SearchResult, Wanted
 from rivven.types import Operation, Principal, ResourceType
@@ -201,28 +200,20 @@ class _Search:
         self._unreadable += found.unreadable
 
     async def _read(self, scan: _Scan, count: int) -> SearchResult:
-        query, name, kind = self._query, self._topic.name, m.FetchRequest
+        query = self._query
         scan.window = min(scan.window, scan.high - scan.low)
         start = scan.high - scan.window if query.newest_first else scan.low
-        asked = kind.FetchPartition(
-            partition=scan.partition, fetch_offset=start, partition_max_bytes=FETCH_BYTES
-        )
-        topics = [kind.FetchTopic(topic=name, partitions=[asked])]
-        request = kind(isolation_level=READ_COMMITTED, topics=topics)
-        leader = self._kafka.leader(stored_topic(self._call, name), scan.partition)
-        response: m.FetchResponse = raise_on_error(
-            await self._kafka.send(self._call, ApiKey.FETCH, request, leader)
-        )
-        entry: m.FetchResponse.PartitionData = raise_on_error(response.responses[0].partitions[0])
-        if entry.last_stable_offset < scan.high:
+        # The page names a partition that is unavailable, and must not wait for it.
+        offsets = {scan.partition: start}
+        found = await fetch(self._kafka, self._call, self._topic, offsets, FETCH_BYTES, patience_s=0)
+        fetched = found[scan.partition].checked()
+        if fetched.stable_end < scan.high:
             raise RivvenError("the partition's new leader is catching up", ErrorCode.OFFSET_NOT_AVAILABLE)
-        batches = entry.records or b""
-        self._bytes += len(batches)
-        aborted = [(each.first_offset, each.producer_id) for each in entry.aborted_transactions or ()]
+        self._bytes += len(fetched.batches)
         key = None if query.key is None else query.key.encode()
         text = query.text.encode()
         wanted = Wanted(scan.low, scan.high, query.newest_first, count, key, text, query.whole, query.field)
-        return await self._search_batches(batches, start, aborted, tuple(wanted))
+        return await self._search_batches(fetched.batches, start, fetched.aborted, tuple(wanted))
 
     async def _search_batches(self, *search: Any) -> SearchResult:
         """Search batches in a worker, and again after looking up the schemas that it lacked."""

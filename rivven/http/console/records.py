@@ -21,8 +21,9 @@ from rivven.http.relay.in_process_client import (
     Kafka,
     partitions_of,
     raise_on_error,
-    stored_topic,
 )
+from rivven.http.relay.leaders import UNAVAILABLE
+from rivven.http.relay.produce import produce
 from rivven.http.views.responses import INT64_MAX, Index, Name, Number, answer
 from rivven.protocol import messages as m
 from rivven.protocol.api import ApiKey
@@ -41,12 +42,6 @@ KEY_BYTES_MAX = 64 << 10
 Limit (Console): key of a message that is produced, in bytes. Refusal: 422.
 """
 
-_IN_DOUBT = (
-    ErrorCode.REQUEST_TIMED_OUT,
-    ErrorCode.BROKER_NOT_AVAILABLE,
-    ErrorCode.NOT_LEADER_OR_FOLLOWER,
-    ErrorCode.NOT_ENOUGH_REPLICAS_AFTER_APPEND,
-)
 _NOT_DELETED = {
     ErrorCode.POLICY_VIOLATION: "cleanup.policy of this topic does not include delete",
     ErrorCode.INVALID_TOPIC_EXCEPTION: "the broker's own topics keep their messages",
@@ -96,8 +91,8 @@ class RecordRoutes:
         self._kafka, self._workers, self._schemas = kafka, workers, schemas
 
     async def produce(self, call: AdminRequest[NewMessage]) -> Raw:
-        """Produce one message. It is never retried, because without a producer id that could double it."""
-        body, kind = call.body, m.ProduceRequest
+        """Produce one message. The answer says if it may be stored in spite of an error."""
+        body = call.body
         topic = self._kafka.topic(call, call.path["topic"])
         key, value = (
             await self._encode_message_part(call, "key"),
@@ -117,19 +112,13 @@ class RecordRoutes:
             raise not_found("there is no such partition")
         headers = [(name, None if text is None else text.encode()) for name, text in body.headers]
         batch = build_batch([Record(0, call.now_ms, key, value, headers)])
-        data = [kind.PartitionProduceData(index=index, records=bytes(batch))]
-        topics = [kind.TopicProduceData(name=topic.name, partition_data=data)]
-        request = kind(acks=-1, timeout_ms=TIMEOUT_MS, topic_data=topics)
-        leader = self._kafka.leader(stored_topic(call, topic.name), index)
-        try:
-            response = await self._kafka.send(call, ApiKey.PRODUCE, request, leader)
-            entry = raise_on_error(response.responses[0].partition_responses[0])
-        except RivvenError as error:
-            if error.code not in _IN_DOUBT:
-                raise
+        (produced,) = await produce(self._kafka, call, topic, [(index, batch)])
+        if (error := produced.error) is not None and produced.in_doubt:
             doubt = "the message may have been stored, so look for it before you send it again"
-            raise Problem(503, f"{error.message}; {doubt}", error=error.code.name) from None
-        return answer(partition=index, offset=entry.base_offset)
+            raise Problem(503, f"{error.message}; {doubt}", error=error.code.name)
+        if error is not None and error.code in UNAVAILABLE:
+            raise Problem(503, error.message, error=error.code.name)
+        return answer(partition=index, offset=produced.stored_offset())
 
     async def plan(self, call: AdminRequest[object, CutQuery]) -> Raw:
         """Preview a deletion of records: returns each partition's log start offset before and after it."""

@@ -14,8 +14,10 @@ import asyncio
 import math
 from collections import OrderedDict
 from collections.abc import Hashable
+from typing import NamedTuple
 
 from rivven.errors import ErrorCode, RivvenError
+from rivven.rights.quotas import Debt
 
 DEBTS_MAX = 10_000
 """The most debts in one table, because callers choose their client ids. The oldest is forgotten."""
@@ -32,39 +34,44 @@ class InDebt(RivvenError):
 
     code = ErrorCode.THROTTLING_QUOTA_EXCEEDED
 
-    def __init__(self, seconds: float) -> None:
-        self.retry_after_s = max(1, math.ceil(seconds))
-        super().__init__(f"a quota is used up; try again in {self.retry_after_s} s")
+    def __init__(self, debt: Debt) -> None:
+        self.retry_after_s = max(1, math.ceil(debt.seconds))
+        quota = f"the quota {debt.quota}" if debt.quota else "a quota"
+        super().__init__(f"{quota} is used up; try again in {self.retry_after_s} s")
 
     @property
     def headers(self) -> list[tuple[str, str]]:
         return [("Retry-After", str(self.retry_after_s))]
 
 
+class _Entry(NamedTuple):
+    quota: str
+    repaid_at: float
+    forgotten_at: float
+
+
 class Debts:
     """When the debt of each payer ends. Only the event loop uses it."""
 
     def __init__(self) -> None:
-        self._known: OrderedDict[Hashable, tuple[float, float]] = OrderedDict()
-        """The times at which each debt is repaid, and at which it is forgotten."""
+        self._known: OrderedDict[Hashable, _Entry] = OrderedDict()
 
-    def note(self, payer: Hashable, seconds: float, remembered_s: float = math.inf) -> None:
+    def note(self, payer: Hashable, debt: Debt, remembered_s: float = math.inf) -> None:
         """Remember a debt, unless a longer one is known."""
-        if seconds <= self.refused_s(payer):
+        if (known := self.of(payer)) is not None and known.seconds >= debt.seconds:
             return
         now = asyncio.get_running_loop().time()
-        self._known[payer] = now + seconds, now + min(seconds, remembered_s)
+        self._known[payer] = _Entry(debt.quota, now + debt.seconds, now + min(debt.seconds, remembered_s))
         self._known.move_to_end(payer)
         if len(self._known) > DEBTS_MAX:
             self._known.popitem(last=False)
 
-    def refused_s(self, payer: Hashable) -> float:
-        """Returns the seconds that are left of a payer's debt, or 0."""
-        if not self._known or (times := self._known.get(payer)) is None:
-            return 0.0
-        repaid_at, forgotten_at = times
+    def of(self, payer: Hashable) -> Debt | None:
+        """Returns what is left of a payer's debt."""
+        if not self._known or (entry := self._known.get(payer)) is None:
+            return None
         now = asyncio.get_running_loop().time()
-        if now < forgotten_at:
-            return repaid_at - now
+        if now < entry.forgotten_at:
+            return Debt(entry.repaid_at - now, entry.quota)
         del self._known[payer]
-        return 0.0
+        return None

@@ -4,7 +4,8 @@ A read changes nothing, so it is repeated whenever a leader has moved or is sile
 its id, so one that is created again under the same name never passes for it.
 
 Several leaders are first asked without a wait, so that the nearest does not always win. Only if none has
-records do they all wait. The first answer with news then ends the waits of the others.
+records do they all wait. The first answer with news then ends the waits of the others. A slow
+leader delays the records of the others by `SLOW_LEADER_S` at most.
 """
 
 from __future__ import annotations
@@ -15,12 +16,15 @@ from typing import NamedTuple
 
 from rivven.api.fetch import READ_COMMITTED
 from rivven.cluster.metadata.topic_state import Topic
-from rivven.errors import ErrorCode, RivvenError, without_traceback
+from rivven.errors import ErrorCode, OffsetOutOfRange, RivvenError, without_traceback
 from rivven.http.relay.debts import InDebt
 from rivven.http.relay.in_process_client import Caller, Kafka, raise_on_error
 from rivven.http.relay.leaders import FIRST_PAUSE_S, PATIENCE_S, Leaders, not_known_yet
 from rivven.protocol import messages as m
 from rivven.protocol.api import ApiKey
+from rivven.rights.quotas import FETCH_BYTES, Debt
+
+SLOW_LEADER_S = 1.0
 
 _NO_LEADER = frozenset(
     {
@@ -45,6 +49,14 @@ class Fetched(NamedTuple):
     stable_end: int = -1
     """The last stable offset, at which a read of committed records ends."""
     error: RivvenError | None = None
+    diverged_at: int = -1
+    """Where the log has been truncated below the offset, as the given leader epoch shows. The error is then
+    OFFSET_OUT_OF_RANGE."""
+
+    @property
+    def is_final(self) -> bool:
+        """Whether there are records, or an error that a repeated fetch would get again."""
+        return bool(self.batches) or (self.error is not None and self.error.code not in _NO_LEADER)
 
     @property
     def is_out_of_range(self) -> bool:
@@ -57,6 +69,16 @@ class Fetched(NamedTuple):
         return self
 
 
+class _Asked(NamedTuple):
+    topic: Topic
+    offsets: Mapping[int, int]
+    epochs: Mapping[int, int]
+    max_bytes: int
+    committed: bool
+    refuse_in_debt: bool
+    client_id: str
+
+
 async def fetch(
     kafka: Kafka,
     call: Caller,
@@ -64,6 +86,7 @@ async def fetch(
     offsets: Mapping[int, int],
     max_bytes: int,
     *,
+    epochs: Mapping[int, int] | None = None,
     committed: bool = True,
     wait_s: float = 0.0,
     refuse_in_debt: bool = False,
@@ -71,98 +94,127 @@ async def fetch(
     client_id: str = "",
 ) -> dict[int, Fetched]:
     """Read from an offset of each partition, and return the answer of each. Earlier partitions are served
-    first. The leaders share `max_bytes`, but each sends its first batch whatever its size.
+    first. The leaders share `max_bytes`, but each sends its first batch whatever its size. `epochs` has the
+    leader epoch of the batch before an offset, by which a truncation is found.
 
     It returns when a partition has records or a final error, or after `wait_s`. If a leader is missing then,
     it goes on until `patience_s` have passed. With `refuse_in_debt`, a caller in debt gets the error `InDebt`
     and does not wait. Raises UnknownTopicOrPartition if the topic is gone or lacks a partition.
     """
+    if not offsets:
+        return {}
     leaders = Leaders(kafka, call, topic, max(patience_s, wait_s))
-    now = asyncio.get_running_loop().time
-    wait_until = now() + wait_s
-    found = dict.fromkeys(offsets, Fetched())
+    asked = _Asked(topic, offsets, epochs or {}, max_bytes, committed, refuse_in_debt, client_id)
+    found = await _Read(leaders, kafka.questions.node_id, asked).run(wait_s)
+    leaders.require_topic()  # A deletion must not look like a passing fault of a leader.
+    return found
 
-    async def read_at(node: int, partitions: list[int], size: int, seconds: float) -> None:
-        request = _request(topic, {index: offsets[index] for index in partitions}, size, committed, seconds)
+
+class _Read:
+    """One call of `fetch`. It keeps the last answer of each partition."""
+
+    def __init__(self, leaders: Leaders, own_node: int, asked: _Asked) -> None:
+        self._leaders = leaders
+        self._own_node = own_node
+        self._asked = asked
+        self._found = dict.fromkeys(asked.offsets, Fetched())
+
+    async def run(self, wait_s: float) -> dict[int, Fetched]:
+        now = asyncio.get_running_loop().time
+        wait_until = now() + wait_s
+        may_wait = False
+        while True:
+            led = self._leaders.group([(index, index) for index in self._found])
+            left_s = max(0.0, wait_until - now())
+            has_waited = may_wait or len(led) == 1
+            if len(led) == 1:
+                await self._read_at(*led.popitem(), self._asked.max_bytes, left_s)
+            else:
+                await self._read_at_all(led, left_s, may_wait)
+            if self._has_news():
+                return self._found
+            may_wait = all(each.error is None for each in self._found.values())
+            if not may_wait:
+                if not await self._leaders.pause():
+                    return self._found
+            elif now() + FIRST_PAUSE_S >= wait_until:
+                return self._found
+            elif has_waited:  # A leader has ended the wait early, and might do so again at once.
+                await asyncio.sleep(FIRST_PAUSE_S)
+
+    def _has_news(self) -> bool:
+        return any(each.is_final for each in self._found.values())
+
+    async def _read_at_all(self, led: Mapping[int, list[int]], left_s: float, may_wait: bool) -> None:
+        size = max(1, self._asked.max_bytes // len(led))
+        wait_s = left_s if may_wait else 0.0
+        reads = [asyncio.create_task(self._read_at(*each, size, wait_s)) for each in led.items()]
         try:
-            response = await leaders.send(
-                ApiKey.FETCH, request, node, refuse_in_debt=refuse_in_debt, client_id=client_id
+            if may_wait:
+                done, _ = await asyncio.wait(reads, return_when=asyncio.FIRST_COMPLETED)
+            else:
+                done, slow = await asyncio.wait(reads, timeout=SLOW_LEADER_S)
+                if slow and not self._has_news() and left_s < 2 * SLOW_LEADER_S:  # No later round asks them.
+                    done, _ = await asyncio.wait(reads)
+        finally:
+            for read in reads:
+                read.cancel()
+        for read in done:
+            read.result()
+
+    async def _read_at(self, node: int, partitions: list[int], size: int, wait_s: float) -> None:
+        asked, found = self._asked, self._found
+        request = self._request(partitions, size, wait_s)
+        try:
+            response = await self._leaders.send(
+                ApiKey.FETCH, request, node, refuse_in_debt=asked.refuse_in_debt, client_id=asked.client_id
             )
             raise_on_error(response)
         except RivvenError as error:
             found.update(dict.fromkeys(partitions, Fetched(error=without_traceback(error))))
             return
-        entries = [entry for each in response.responses for entry in each.partitions]
+        entries = [entry for topic in response.responses for entry in topic.partitions]
         for entry in entries:
-            found[entry.partition_index] = _answer(entry, node, is_local=node == kafka.questions.node_id)
-        if refuse_in_debt and response.throttle_time_ms and not any(entry.records for entry in entries):
+            found[entry.partition_index] = _answer(entry, node, is_local=node == self._own_node)
+        if asked.refuse_in_debt and response.throttle_time_ms and not any(each.records for each in entries):
+            # The quota was used up while the fetch waited, and has left no room for its records.
+            refusal = InDebt(Debt(response.throttle_time_ms / 1000, FETCH_BYTES))
             for index in partitions:
-                if found[index].error is None and offsets[index] < found[index].stable_end:
-                    found[index] = found[index]._replace(error=InDebt(response.throttle_time_ms / 1000))
+                if found[index].error is None and asked.offsets[index] < found[index].stable_end:
+                    found[index] = found[index]._replace(error=refusal)
 
-    all_have_answered = False
-    while offsets:
-        led = leaders.group([(index, index) for index in offsets])
-        size, left_s = max(1, max_bytes // len(led)), max(0.0, wait_until - now())
-        has_waited = len(led) == 1 or all_have_answered
-        if len(led) == 1:
-            await read_at(*led.popitem(), size, left_s)
-        elif all_have_answered:
-            await _until_first([asyncio.create_task(read_at(*each, size, left_s)) for each in led.items()])
-        else:
-            await asyncio.gather(*[read_at(*each, size, 0.0) for each in led.items()])
-        errors = [each.error for each in found.values() if each.error is not None]
-        if any(each.batches for each in found.values()) or any(e.code not in _NO_LEADER for e in errors):
-            break
-        all_have_answered = not errors
-        if errors:
-            if not await leaders.pause():
-                break
-        elif now() + FIRST_PAUSE_S >= wait_until:
-            break
-        elif has_waited:  # A leader has ended the wait early, and might do so again at once.
-            await asyncio.sleep(FIRST_PAUSE_S)
-    leaders.group([])  # A deletion is no passing fault of a leader.
-    return found
-
-
-async def _until_first(reads: list[asyncio.Task[None]]) -> None:
-    try:
-        done, _ = await asyncio.wait(reads, return_when=asyncio.FIRST_COMPLETED)
-    finally:
-        for read in reads:
-            read.cancel()
-    for read in done:
-        read.result()
-
-
-def _request(
-    topic: Topic, offsets: Mapping[int, int], size: int, committed: bool, wait_s: float
-) -> m.FetchRequest:
-    kind = m.FetchRequest
-    asked = [
-        kind.FetchPartition(partition=index, fetch_offset=offset, partition_max_bytes=size)
-        for index, offset in offsets.items()
-    ]
-    return kind(
-        max_wait_ms=round(wait_s * 1000),
-        min_bytes=1 if wait_s else 0,
-        max_bytes=size,
-        isolation_level=READ_COMMITTED if committed else 0,
-        topics=[kind.FetchTopic(topic=topic.name, topic_id=topic.topic_id, partitions=asked)],
-    )
+    def _request(self, partitions: list[int], size: int, wait_s: float) -> m.FetchRequest:
+        asked, kind = self._asked, m.FetchRequest
+        wanted = [
+            kind.FetchPartition(
+                partition=index,
+                fetch_offset=asked.offsets[index],
+                last_fetched_epoch=asked.epochs.get(index, -1),
+                partition_max_bytes=size,
+            )
+            for index in partitions
+        ]
+        return kind(
+            max_wait_ms=round(wait_s * 1000),
+            min_bytes=1 if wait_s else 0,
+            max_bytes=size,
+            isolation_level=READ_COMMITTED if asked.committed else 0,
+            topics=[kind.FetchTopic(topic_id=asked.topic.topic_id, partitions=wanted)],
+        )
 
 
 def _answer(entry: m.FetchResponse.PartitionData, node: int, *, is_local: bool) -> Fetched:
-    code, error = ErrorCode(entry.error_code), None
+    code = ErrorCode(entry.error_code)
     if code is ErrorCode.UNKNOWN_TOPIC_ID and is_local:  # This node knows the id, so it hides the topic.
-        error = RivvenError("", ErrorCode.TOPIC_AUTHORIZATION_FAILED)
-    elif code in (ErrorCode.UNKNOWN_TOPIC_ID, ErrorCode.UNKNOWN_TOPIC_OR_PARTITION):
-        error = not_known_yet(node)
-    elif code:
-        error = RivvenError("", code)
+        return Fetched(error=RivvenError("", ErrorCode.TOPIC_AUTHORIZATION_FAILED))
+    if code in (ErrorCode.UNKNOWN_TOPIC_ID, ErrorCode.UNKNOWN_TOPIC_OR_PARTITION):
+        return Fetched(error=not_known_yet(node))
+    empty = Fetched(log_start=entry.log_start_offset, stable_end=entry.last_stable_offset)
+    if code:
+        return empty._replace(error=RivvenError("", code))
+    if entry.diverging_epoch is not None:
+        error = OffsetOutOfRange("the partition was truncated below this offset")
+        return empty._replace(error=error, diverged_at=entry.diverging_epoch.end_offset)
     aborted = [(each.first_offset, each.producer_id) for each in entry.aborted_transactions or ()]
     assert not isinstance(entry.records, list)  # Only a response being encoded holds a list.
-    return Fetched(
-        bytes(entry.records or b""), aborted, entry.log_start_offset, entry.last_stable_offset, error
-    )
+    return empty._replace(batches=bytes(entry.records or b""), aborted=aborted)

@@ -30,7 +30,7 @@ from rivven.protocol import codec
 from rivven.protocol import messages as m
 from rivven.protocol.api import ApiKey
 from rivven.rights.authorizer import Subject
-from rivven.rights.quotas import WAIT_MAX_S
+from rivven.rights.quotas import WAIT_MAX_S, Debt
 from rivven.types import CLUSTER_NAME, Operation, PartitionByName, ResourceType
 from rivven_shared.effects.offsets import OffsetMove, find_wanted_offset
 
@@ -85,7 +85,8 @@ class Kafka:
         """
         # A throttled Produce delays only the next Produce, so that its user can still use the console.
         payer = call.subject.principal, key is ApiKey.PRODUCE
-        await asyncio.sleep(self._throttles.refused_s(payer))
+        throttle = self._throttles.of(payer)
+        await asyncio.sleep(throttle.seconds if throttle else 0)
         asked = KafkaCall(call.subject, call.request_id, _frame(call, key, request, client_id))
         try:
             frame, throttle_ms = await self.questions.ask(
@@ -97,7 +98,7 @@ class Kafka:
             reason = f"node {node} must be upgraded before the console can ask this of it"
             raise RivvenError(reason, ErrorCode.UNSUPPORTED_VERSION) from None
         if throttle_ms:
-            self._throttles.note(payer, min(throttle_ms / 1000, WAIT_MAX_S))
+            self._throttles.note(payer, Debt(min(throttle_ms / 1000, WAIT_MAX_S)))
         return await _parse(key, frame)
 
     async def require_quota(self, call: Caller, stored: str, *, fetches: bool) -> None:
@@ -105,21 +106,21 @@ class Kafka:
         for reading it. It asks no other node. A data route calls it before it does any other work.
         """
         subject = call.subject
-        debt_s = (
-            self._debts.refused_s(_payer(subject, stored, fetches))
-            or self._debts.refused_s((subject.principal, fetches))
+        debt = (
+            self._debts.of(_payer(subject, stored, fetches))
+            or self._debts.of((subject.principal, fetches))
             or await self.questions.ask(self.questions.node_id, FindDebt(subject, stored, fetches))
         )
-        if debt_s:
+        if debt:
             await asyncio.sleep(REFUSAL_SECONDS)
-            raise InDebt(debt_s)
+            raise InDebt(debt)
 
     async def require_quota_at(self, call: Caller, stored: str, nodes: Iterable[int]) -> None:
         """Raises InDebt if one of these nodes would refuse the caller's write. A silent node is left out."""
         replies = await self.questions.ask_all(FindDebt(call.subject, stored, False), nodes)
-        if debt_s := max(replies.answers.values(), default=0.0):
-            self._debts.note(_payer(call.subject, stored, False), debt_s, REMEMBERED_SECONDS)
-            raise InDebt(debt_s)
+        if debt := max(filter(None, replies.answers.values()), default=None):
+            self._debts.note(_payer(call.subject, stored, False), debt, REMEMBERED_SECONDS)
+            raise InDebt(debt)
 
     async def send_unless_in_debt(
         self, call: Caller, key: ApiKey, request: Any, node: int, stored: str
@@ -131,7 +132,7 @@ class Kafka:
         frame = _frame(call, key, request)
         try:
             asked = DataCall(call.subject, call.request_id, frame, stored, fetches, wait_s, ticket)
-            frame, debt_s = await self.questions.ask(node, asked)
+            frame, debt = await self.questions.ask(node, asked)
         except TooOld:
             return await self._send_to_old_node(call, key, request, node)
         except asyncio.CancelledError:
@@ -140,24 +141,24 @@ class Kafka:
                 self._endings.add(ending)
                 ending.add_done_callback(self._endings.discard)
             raise
-        if debt_s and is_remote:
-            self._debts.note(_payer(call.subject, stored, fetches), debt_s, REMEMBERED_SECONDS)
-        if not frame:
-            raise InDebt(debt_s)
+        if debt and is_remote:
+            self._debts.note(_payer(call.subject, stored, fetches), debt, REMEMBERED_SECONDS)
+        if debt and not frame:
+            raise InDebt(debt)
         return await _parse(key, frame)
 
     async def _send_to_old_node(self, call: Caller, key: ApiKey, request: Any, node: int) -> Any:
         """Such a node refuses nothing, so its throttle time stands for the debt, whatever the client id."""
         fetches = key is ApiKey.FETCH
         payer = call.subject.principal, fetches
-        if debt_s := self._debts.refused_s(payer):
-            raise InDebt(debt_s)
+        if debt := self._debts.of(payer):
+            raise InDebt(debt)
         if fetches:
             request.max_wait_ms = min(request.max_wait_ms, OLD_LEADER_WAIT_MS)
         asked = KafkaCall(call.subject, call.request_id, _frame(call, key, request))
         frame, throttle_ms = await self.questions.ask(node, asked)
         if throttle_ms:
-            self._debts.note(payer, throttle_ms / 1000)
+            self._debts.note(payer, Debt(throttle_ms / 1000))
         return await _parse(key, frame)
 
     async def _end_wait(self, node: int, ticket: str) -> None:

@@ -44,14 +44,19 @@ class Leaders:
         self.stored = ""
         """The topic's stored name, as of the last `group`."""
 
+    def require_topic(self) -> Topic:
+        """Returns the topic as it is now, with its stored name. Raises UnknownTopicOrPartition."""
+        topic = self._kafka.metadata.image.topics_by_id.get(self._topic_id)
+        if topic is None or topic.kept:
+            raise UnknownTopicOrPartition("the topic was deleted")
+        return topic
+
     def group(self, partitions: Iterable[tuple[int, int]]) -> dict[int, list[int]]:
         """Groups pairs of a label and a partition by leader, and returns the labels.
 
         Raises UnknownTopicOrPartition if the topic is gone or lacks one of the partitions.
         """
-        topic = self._kafka.metadata.image.topics_by_id.get(self._topic_id)
-        if topic is None or topic.kept:
-            raise UnknownTopicOrPartition("the topic was deleted")
+        topic = self.require_topic()
         self.stored = topic.name
         led: dict[int, list[int]] = {}
         for label, index in partitions:

@@ -15,7 +15,7 @@ from rivven.identity.sessions import Sessions
 from rivven.protocol.api import ApiKey
 from rivven.protocol.codec import peek_request_header
 from rivven.rights.authorizer import Subject
-from rivven.rights.quotas import BURST_S
+from rivven.rights.quotas import BURST_S, PRODUCE_BYTES, Debt
 from rivven.types import Principal
 
 VERSIONS = {
@@ -24,7 +24,7 @@ VERSIONS = {
     ApiKey.DESCRIBE_CLIENT_QUOTAS: 1,
     ApiKey.ALTER_CLIENT_QUOTAS: 1,
     ApiKey.PRODUCE: 9,
-    ApiKey.FETCH: 12,
+    ApiKey.FETCH: 13,  # The first that names a topic by its id.
     ApiKey.LIST_OFFSETS: 8,
     ApiKey.DESCRIBE_LOG_DIRS: 4,
     ApiKey.DESCRIBE_CONFIGS: 4,
@@ -65,8 +65,8 @@ class KafkaCall(Question[tuple[bytes, int]], tag="kafka"):
     frame: bytes
 
 
-class FindDebt(Question[float], tag="debt"):
-    """Asks for how many seconds a node refuses a caller's Produce to a stored topic, or Fetch from it."""
+class FindDebt(Question[Debt | None], tag="debt"):
+    """Asks for the debt for which a node would refuse a Produce to a stored topic, or a Fetch from it."""
 
     known_from = "0.8.0"
     seconds = 2.0
@@ -76,10 +76,10 @@ class FindDebt(Question[float], tag="debt"):
     fetches: bool
 
 
-class DataCall(Question[tuple[bytes, float]], tag="kafka-data"):
+class DataCall(Question[tuple[bytes, Debt | None]], tag="kafka-data"):
     """A Produce or a Fetch that is refused while its caller is in debt.
 
-    The answer is the response frame, which is empty after a refusal, and the seconds of debt that remain.
+    The answer is the response frame, which is empty after a refusal, and the debt that remains.
     """
 
     known_from = "0.8.0"
@@ -123,7 +123,7 @@ class RelayedRequests:
         return [
             KafkaCall.answered_by(self._answer),
             DataCall.answered_by(self._answer_unless_in_debt),
-            FindDebt.answered_by(self._debt_s),
+            FindDebt.answered_by(self._debt),
             EndWait.answered_by(self._end_wait),
         ]
 
@@ -131,21 +131,21 @@ class RelayedRequests:
         await self._wait_for_audit(call.subject)
         return await self._serve(call)
 
-    async def _answer_unless_in_debt(self, call: DataCall) -> tuple[bytes, float]:
+    async def _answer_unless_in_debt(self, call: DataCall) -> tuple[bytes, Debt | None]:
         await self._wait_for_audit(call.subject)
         # Nothing pauses between this check and the count of a write's bytes, so no other write slips in.
-        if debt_s := self._debt_s(call) or self._backlog_s(call):
-            return b"", debt_s
+        if debt := self._debt(call) or self._coming_debt(call):
+            return b"", debt
         frame = await (self._fetch(call) if call.fetches else self._produce(call))
-        return frame, self._debt_s(call)
+        return frame, self._debt(call)
 
-    def _debt_s(self, asked: FindDebt | DataCall) -> float:
+    def _debt(self, asked: FindDebt | DataCall) -> Debt | None:
         if (throttling := self._dispatch.active_throttling) is None:
-            return 0.0
-        debt_s = throttling.debt_s(asked.subject, asked.topic, fetches=asked.fetches)
-        return debt_s if debt_s > TOLERATED_DEBT_S else 0.0
+            return None
+        debt = throttling.debt(asked.subject, asked.topic, fetches=asked.fetches)
+        return debt if debt.seconds > TOLERATED_DEBT_S else None
 
-    def _backlog_s(self, call: DataCall) -> float:
+    def _coming_debt(self, call: DataCall) -> Debt | None:
         """Returns the debt that a caller's running writes will make, even with a full allowance.
 
         Most writes are charged as they arrive. A long one is charged later, and so is a tenant's batch that a
@@ -153,9 +153,10 @@ class RelayedRequests:
         """
         running = self._unanswered_bytes[call.subject.principal]
         if call.fetches or not running or (throttling := self._dispatch.active_throttling) is None:
-            return 0.0
+            return None
         rate = throttling.produce_byte_rate(call.subject, call.topic)
-        return max(0.0, running / rate - BURST_S) if rate else BURST_S
+        seconds = running / rate - BURST_S if rate else BURST_S
+        return Debt(seconds, PRODUCE_BYTES) if seconds > 0 else None
 
     async def _produce(self, call: DataCall) -> bytes:
         who, running = call.subject.principal, self._unanswered_bytes

@@ -125,6 +125,7 @@ NO_WAYS = {
     "It gives only the partitions of a key that its caller can read.": "rivven.http.console.key_partition",
     "It gives only the schema ids that records name.": "rivven.features.bridges.schema_samples",
     "It only removes records, and serves none.": "rivven.features.erasure.bucket_objects",
+    "It only sends its callers' Produce and Fetch.": "rivven.http.relay.produce, rivven.http.relay.fetch",
     "It is an ordinary client.": "rivven_cli.bench.simulated_clients",
     "They name a topic, and neither take nor give a record.": (
         "POST /v1/cluster/elections, POST /v1/cluster/topics/{topic}/replicas, POST /v1/keys/start-over,"
