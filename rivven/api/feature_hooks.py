@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Iterable, Sequence
-from typing import Protocol
+from typing import TYPE_CHECKING, Protocol
 
 from rivven.api.request_context import RequestContext
 from rivven.cluster.metadata.commands import AlterBrokerConfigs, AlterTopicConfigs
@@ -13,6 +13,9 @@ from rivven.protocol.primitives import Buffer
 from rivven.rights.authorizer import Subject
 from rivven.rights.request_access import Access
 from rivven.rules.rule import DataRule
+
+if TYPE_CHECKING:
+    from rivven.rules.outcomes import Written
 
 Rules = tuple[DataRule, ...]
 
@@ -28,6 +31,8 @@ class TopicDataRules(Protocol):
     stores_masked: bool
 
     async def write(self, subject: Subject, records: memoryview, max_bytes: int) -> memoryview: ...
+    async def dry_run_write(self, records: Buffer) -> Written: ...
+    def report(self, subject: Subject, written: Written) -> None: ...
     async def seal_key(self) -> bytes: ...
     def masks_for(self, access: Access, *, audited: bool) -> Rules: ...
     def masks_for_export(self, export: TopicExport | None, reader: Subject | None = None) -> Rules: ...

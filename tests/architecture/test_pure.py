@@ -44,6 +44,8 @@ PURE = (
     "rivven.protocol*",
     "rivven.records*",
     "rivven.features.bridges.batches",
+    "rivven.features.rest.batches",
+    "rivven.features.rest.envelope",
     "rivven.features.tenants.delegated_role_admin",
     "rivven.features.tenants.exchanged_tokens",
     "rivven.features.tenants.isolation",

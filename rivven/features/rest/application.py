@@ -19,6 +19,7 @@ from rivven.features.rest.browsers import PREFLIGHT_HEADERS, check_page, is_from
 from rivven.features.rest.errors import BAD_PAYLOAD, error_answer, refusal
 from rivven.features.rest.request import Answer, RestRequest
 from rivven.features.rest.routes import ROUTES, RestRoute
+from rivven.features.rest.topics import TopicFinder
 from rivven.http.admin.dispatch import AdminDispatch
 from rivven.http.admin.lazy_mount import REST_ROOT
 from rivven.http.admin.problem_details import Problem
@@ -59,6 +60,7 @@ class RestApplication:
         self._s = s
         self._dispatch = dispatch
         self._body_bytes = body_bytes
+        self._topics = TopicFinder(s.metadata)
         self._root = root
         self._origins = origins
         self._routes = [(_path_pattern(root, route), route) for route in ROUTES]
@@ -116,7 +118,7 @@ class RestApplication:
                 body = await admitted.read()
             kind = ",".join(header(b"content-type")).partition(";")[0].strip().lower()
             call.body = RestRequest(
-                call, self._s, parameters["topic"], query, kind, body, admitted.admit_again
+                call, self._s, parameters["topic"], query, kind, body, admitted.admit_again, self._topics
             )
             answer = await self._dispatch.perform(route.row, call)
         finally:

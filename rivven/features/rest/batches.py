@@ -73,10 +73,8 @@ def posted_batches(
     `key` belongs to a `PLAIN` body. Raises RivvenError, whose message names the field.
     """
     target = Target(*plain_target)
-    records: list[Posted]
-    if embedded == PLAIN:
-        records = [(key, body, None, None, NO_HEADERS)]
-    else:
+    records: Sequence[Posted] = [(key, body, None, None, NO_HEADERS)]
+    if embedded != PLAIN:
         records = read_envelope(body, embedded)
     placed, has_keyless = _place(records, target)
     batches = [

@@ -22,6 +22,8 @@ BAD_PAYLOAD = 42206
 TOO_MANY = 42901
 INTERNAL = 50001
 UNAVAILABLE = 50302
+IN_DOUBT = 50303
+"""Only in an entry of `offsets`: the record may be stored."""
 
 _BY_STATUS = {
     code // 100: code

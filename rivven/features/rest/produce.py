@@ -1,14 +1,150 @@
-"""The two routes that store records."""
+"""The two routes that store records.
+
+A request is first checked as a whole, with the topic's settings and data rules as this node knows them. An
+error up to there stores nothing, and has no `offsets`.
+
+Then its batches are sent in rounds: one batch of each partition at a time, and no round after a failure. So
+no record overtakes another, and what a partition has stored is always the beginning of what was posted to it.
+The leaders check everything again, and they alone decide. From there on, every answer has `offsets`.
+"""
 
 from __future__ import annotations
 
-from rivven.features.rest.errors import refusal
+import asyncio
+from collections import Counter
+
+from msgspec.structs import replace
+
+from rivven.api.feature_hooks import TopicDataRules
+from rivven.cluster.metadata.topic_state import Topic
+from rivven.core.time_slices import current_time_slice
+from rivven.errors import ErrorCode, RivvenError
+from rivven.features.rest.batches import PLAIN, Batch, Target, is_quick, posted_batches, too_large
+from rivven.features.rest.errors import BAD_PAYLOAD, DENIED, NO_SUCH_PARTITION, refusal
+from rivven.features.rest.offsets import offsets_answer
 from rivven.features.rest.request import Answer, RestRequest
+from rivven.http.relay.produce import Produced, produce
+from rivven.records.compression import CODECS
+from rivven.records.key_placement import DEFAULT_PARTITIONER, PARTITIONERS
+from rivven.records.validation import rules_for
+
+SENDING_SECONDS_MAX = 60.0
+"""No round begins later, so that the answer comes before the connection's own time limit.
+
+Limit (Topics and records): time in which the batches of one HTTP request are sent, in seconds. Refusal: 503.
+"""
+
+_FORMATS = {f"application/vnd.kafka.{name}.v2+json": name for name in ("json", "binary", "text")}
 
 
 async def post_batch(request: RestRequest) -> Answer:
-    raise refusal(501, "this broker stores no records over HTTP")
+    """Stores the records of a REST Proxy v2 envelope."""
+    embedded = _FORMATS.get(request.content_type)
+    if embedded is None:
+        raise refusal(
+            415,
+            "Content-Type must be application/vnd.kafka.json.v2+json, or have binary or text in place of the"
+            " first json; to store any body as one record, POST it to /topics/TOPIC/records",
+        )
+    return await _store(request, embedded, None)
 
 
 async def post_record(request: RestRequest) -> Answer:
-    raise refusal(501, "this broker stores no records over HTTP")
+    """Stores the body as the value of one record."""
+    return await _store(request, PLAIN, request.query.get("key"))
+
+
+async def _store(request: RestRequest, embedded: str, key: bytes | None) -> Answer:
+    s, stored = request.services, request.call.stored_topic(request.topic)
+    await s.kafka_relay.require_quota(request.call, stored, fetches=False)
+    topic = await request.topics.find(stored)
+    if topic.internal:
+        raise refusal(DENIED, "clients cannot write to internal topics")
+
+    target = _target(request, topic)
+    job = request.body, embedded, key, tuple(target)
+    try:
+        if is_quick(request.body, embedded):
+            batches, has_keyless = posted_batches(*job)
+        else:
+            batches, has_keyless = await s.client_workers.run("posted_batches", *job)
+    except RivvenError as error:
+        if error.code is ErrorCode.UNKNOWN_TOPIC_OR_PARTITION:
+            raise refusal(NO_SUCH_PARTITION, error.message) from None
+        raise
+    if has_keyless:
+        request.topics.rotate(topic, target.keyless_partition)
+
+    records = sum(len(positions) for _, positions, _ in batches)
+    # The leader's own verdict on a single record comes in time.
+    if records > 1 and (rules := s.handles.rules_of(stored)) is not None and rules.on_write:
+        batches = await _try_rules(request, rules, batches, target)
+    outcomes = await _send_in_rounds(request, replace(topic, name=request.topic), batches)
+    return await offsets_answer(batches, outcomes)
+
+
+def _target(request: RestRequest, topic: Topic) -> Target:
+    s = request.services
+    partitioner = request.query.get("partitioner", DEFAULT_PARTITIONER.encode()).decode("latin-1")
+    if partitioner not in PARTITIONERS:
+        raise refusal(BAD_PAYLOAD, f"query.partitioner: must be {' or '.join(PARTITIONERS)}")
+    config, now_ms = s.metadata.topic_config(topic), s.clock.now_ms()
+    return Target(
+        partitions=topic.partitions,
+        partitioner=partitioner,
+        keyless_partition=request.topics.keyless_partition(topic),
+        now_ms=now_ms,
+        bytes_max=config.max_message_bytes,
+        codec=CODECS.get(config.compression_type),
+        rules=tuple(rules_for(config, s.handles.limits, now_ms)),
+    )
+
+
+async def _try_rules(
+    request: RestRequest, rules: TopicDataRules, batches: list[Batch], target: Target
+) -> list[Batch]:
+    """Refuses the request if a data rule refuses any record. Splits the batches that masks make too large.
+
+    The batches stay unmasked, because their leaders mask them.
+    """
+    passed: list[Batch] = []
+    waiting, turn = batches[::-1], current_time_slice()
+    while waiting:
+        if turn.over():
+            await turn.next()
+        _, positions, records = batch = waiting.pop()
+        written = await rules.dry_run_write(records)
+        if written.refusals:
+            rules.report(request.call.subject, written)  # No leader will see the batch, and audit it.
+            first = written.refusals[0]
+            reason = f"rule {first.rule}: {first.field}: {first.problem}"
+            raise refusal(BAD_PAYLOAD, f"records[{positions[first.record]}]: {reason}")
+        size = len(written.batch or records)
+        if size > target.fill_bytes and len(positions) > 1:
+            waiting += reversed(await request.services.client_workers.run("halve_batch", *batch))
+        elif size > target.bytes_max:
+            raise too_large(positions[0], target)
+        else:
+            passed.append(batch)
+    return passed
+
+
+async def _send_in_rounds(request: RestRequest, topic: Topic, batches: list[Batch]) -> dict[int, Produced]:
+    """Returns the outcomes by the index of their batch. A batch that was not sent has none."""
+    rounds: dict[int, list[int]] = {}
+    earlier = Counter[int]()
+    for index, (partition, _, _) in enumerate(batches):
+        rounds.setdefault(earlier[partition], []).append(index)
+        earlier[partition] += 1
+
+    kafka, now = request.services.kafka_relay, asyncio.get_running_loop().time
+    deadline = now() + SENDING_SECONDS_MAX
+    outcomes: dict[int, Produced] = {}
+    for number, indexes in rounds.items():
+        sent = [(batches[index][0], batches[index][2]) for index in indexes]
+        # Later rounds wait for a quota. If they were refused, a body above the quota could never be stored.
+        produced = await produce(kafka, request.call, topic, sent, refuse_in_debt=number == 0)
+        outcomes.update(zip(indexes, produced, strict=True))
+        if any(each.error is not None for each in produced) or now() > deadline:
+            break
+    return outcomes

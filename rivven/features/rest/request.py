@@ -4,9 +4,13 @@ from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from dataclasses import dataclass, field
+from typing import TYPE_CHECKING
 
 from rivven.app.services import Services
 from rivven.http.admin.routes import AdminRequest, Raw
+
+if TYPE_CHECKING:
+    from rivven.features.rest.topics import TopicFinder
 
 MEDIA_TYPE = "application/vnd.kafka.v2+json"
 
@@ -26,6 +30,7 @@ class RestRequest:
     body: bytes = field(repr=False)
     admit_again: Callable[[], Awaitable[None]]
     """Checks the login and the right once more, for a handler that has waited. Raises Problem."""
+    topics: TopicFinder
 
 
 @dataclass(frozen=True, slots=True)
