@@ -69,6 +69,7 @@ RULES = (
         {
             "rivven.http.relay.produce": "is the place",
             "rivven.http.relay.fetch": "is the place",
+            "rivven.features.bridges.fetcher": "is a client of another cluster",
             "rivven.http.relay.in_process_client": "keeps the debts of writes and of reads apart",
             "rivven.http.relay.relayed_requests": "lists the APIs that may be relayed",
         },

@@ -114,8 +114,8 @@ class RelayedRequests:
         self._dispatch = dispatch
         self._unlisted = Sessions()
         """For the sessions of relayed requests, which nobody can list or end."""
-        self._unanswered_bytes = Counter[Principal]()
-        """The size of the running writes of each caller that has any."""
+        self._unanswered_bytes = Counter[tuple[Principal, str]]()
+        """The size of the running writes, by their caller and topic."""
         self._waits: dict[str, asyncio.Timeout] = {}
         """The running fetches that have a ticket."""
 
@@ -151,7 +151,7 @@ class RelayedRequests:
         Most writes are charged as they arrive. A long one is charged later, and so is a tenant's batch that a
         worker checks first.
         """
-        running = self._unanswered_bytes[call.subject.principal]
+        running = self._unanswered_bytes[call.subject.principal, call.topic]
         if call.fetches or not running or (throttling := self._dispatch.active_throttling) is None:
             return None
         rate = throttling.produce_byte_rate(call.subject, call.topic)
@@ -159,7 +159,7 @@ class RelayedRequests:
         return Debt(seconds, PRODUCE_BYTES) if seconds > 0 else None
 
     async def _produce(self, call: DataCall) -> bytes:
-        who, running = call.subject.principal, self._unanswered_bytes
+        who, running = (call.subject.principal, call.topic), self._unanswered_bytes
         running[who] += len(call.frame)
         try:
             return (await self._serve(call))[0]
