@@ -40,6 +40,7 @@ from benches.scenarios import (
     record_checks,
     remote_reads,
     replication,
+    rest,
     security,
     sends,
     suites,
@@ -138,6 +139,10 @@ class Scenarios:
     def erasure(self) -> None:
         """A live load's delay while an erasure rewrites another topic's segments."""
         erasure.measure(self._report, self._directory / "erasure")
+
+    def rest(self) -> None:
+        """Records over HTTP beside Kafka's Produce, a live load's delay in a flood, and idle memory."""
+        rest.measure(self._report, self._directory / "rest", self._seconds * 2 / 3)
 
     def ldap(self) -> None:
         """The binds that reconnects cost, and a live load's delay while the directory hangs."""
