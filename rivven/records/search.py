@@ -197,7 +197,9 @@ def _matching_records(
             continue
         if key is not None and (span.key_start < 0 or body[span.key_start : span.key_end] != key):
             continue
-        found = not text or any(at >= 0 and lower.find(text, at, end) >= 0 for at, end in _fields(body, span))
+        found = not text or any(
+            at >= 0 and lower.find(text, at, end) >= 0 for at, end in field_spans(body, span)
+        )
         if found or (may_be_escaped and _has_escaped_text(_field_contents(body, span), text)):
             yield span
 
@@ -243,10 +245,10 @@ def _message_size(message: dict[str, Any]) -> int:
 
 
 def _field_contents(body: bytes, span: RecordSpan) -> list[bytes | None]:
-    return [None if start < 0 else body[start:end] for start, end in _fields(body, span)]
+    return [None if start < 0 else body[start:end] for start, end in field_spans(body, span)]
 
 
-def _fields(body: bytes, span: RecordSpan) -> Iterator[tuple[int, int]]:
+def field_spans(body: bytes, span: RecordSpan) -> Iterator[tuple[int, int]]:
     """Where the key, the value, and each header's name and value lie. A null field starts at -1."""
     yield span.key_start, span.key_end
     yield span.value_start, span.value_end
@@ -260,7 +262,7 @@ def _fields(body: bytes, span: RecordSpan) -> Iterator[tuple[int, int]]:
 def _display_record(
     header: BatchHeader, body: bytes, span: RecordSpan, whole: bool, decoder: SearchDecoder | None
 ) -> dict[str, Any]:
-    fields = _fields(body, span)
+    fields = field_spans(body, span)
 
     def take(limit: int) -> dict[str, Any] | None:
         start, end = next(fields)

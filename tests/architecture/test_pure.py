@@ -14,6 +14,8 @@ from tests.architecture.source import by_name, modules, modules_imported, select
 PURE = (
     "rivven.types",
     "rivven.text",
+    "rivven.features.rest.cursor",
+    "rivven.features.rest.page",
     "rivven_client.consumer.offset_ledger",
     "rivven_client.payloads.fields",
     "rivven_client.payloads.format",

@@ -3,3 +3,4 @@
 from rivven.workers.registry import register_jobs
 
 register_jobs("rivven.features.rest.batches", "posted_batches", "halve_batch")
+register_jobs("rivven.features.rest.page", "render_page")

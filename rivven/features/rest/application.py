@@ -9,6 +9,7 @@ from __future__ import annotations
 import asyncio
 import re
 from collections.abc import Collection
+from contextlib import ExitStack
 from functools import partial
 from urllib.parse import parse_qsl
 
@@ -17,6 +18,7 @@ from rivven.core.fair_share import Ledger
 from rivven.features.rest.bodies import BODY_BYTES_MAX, CountedBody
 from rivven.features.rest.browsers import PREFLIGHT_HEADERS, check_page, is_from_listed_origin, readable_by
 from rivven.features.rest.errors import BAD_PAYLOAD, error_answer, refusal
+from rivven.features.rest.read_pools import ReadPools
 from rivven.features.rest.request import Answer, RestRequest
 from rivven.features.rest.routes import ROUTES, RestRoute
 from rivven.features.rest.topics import TopicFinder
@@ -34,19 +36,26 @@ from rivven.http.admin.request_checks import (
     send_response,
     unquote_path,
 )
+from rivven.http.admin.routes import AdminRequest
 from rivven.http.remote_endpoint import peer_in
 
 _REALM_PREFIX = "(?:/tenants/(?P<tenant>[^/]+)(?:/namespaces/(?P<namespace>[^/]+))?)?"
 
 
 def build_rest(
-    s: Services, dispatch: AdminDispatch, body_bytes: Ledger, names: Collection[str], *, own_port: bool
+    s: Services,
+    dispatch: AdminDispatch,
+    body_bytes: Ledger,
+    reads: ReadPools,
+    names: Collection[str],
+    *,
+    own_port: bool,
 ) -> AsgiApplication:
     """Builds the application for the host `names`: under `/` of its own port, or else under `REST_ROOT`."""
     origins = frozenset(s.config.rest.allowed_origins if own_port else ())
     application: AsgiApplication = _refuse_as_off
     if own_port or s.config.serves_rest_with_admin:
-        application = RestApplication(s, dispatch, body_bytes, "" if own_port else REST_ROOT, origins)
+        application = RestApplication(s, dispatch, body_bytes, reads, "" if own_port else REST_ROOT, origins)
     checked = Hygiene(application, names, (), _send_error, large_body_bytes=BODY_BYTES_MAX, origins=origins)
     return readable_by(origins, checked)
 
@@ -55,12 +64,19 @@ class RestApplication:
     """Serves `ROUTES` under the path `root`. It must be wrapped in `Hygiene`."""
 
     def __init__(
-        self, s: Services, dispatch: AdminDispatch, body_bytes: Ledger, root: str, origins: Collection[str]
+        self,
+        s: Services,
+        dispatch: AdminDispatch,
+        body_bytes: Ledger,
+        reads: ReadPools,
+        root: str,
+        origins: Collection[str],
     ) -> None:
         self._s = s
         self._dispatch = dispatch
         self._body_bytes = body_bytes
         self._topics = TopicFinder(s.metadata)
+        self._reads = reads
         self._root = root
         self._origins = origins
         self._routes = [(_path_pattern(root, route), route) for route in ROUTES]
@@ -72,15 +88,21 @@ class RestApplication:
         now = asyncio.get_running_loop().time
         label, began = "other", now()
         headers: list[tuple[str, str]] = []
+        until_sent = ExitStack()
         try:
             route, parameters = self._find(scope["method"], scope["path"])
             label = f"{route.row.method} {route.row.path}"
-            answer, request_id = await self._serve(route, parameters, scope, receive)
-            headers.append(("x-request-id", request_id))
+            answer, call = await self._serve(route, parameters, scope, receive)
+            headers.append(("x-request-id", call.request_id))
+            if route.row.method == "GET":  # A slow client keeps its answer in memory.
+                until_sent.enter_context(self._reads.holding(call.subject.principal, len(answer.body)))
         except Problem as problem:
             answer = error_answer(problem)
-        self._s.metrics.admin_answered(label, answer.status, now() - began)
-        await send_response(send, answer.status, answer.body, answer.media_type, [*answer.headers, *headers])
+        with until_sent:
+            self._s.metrics.admin_answered(label, answer.status, now() - began)
+            await send_response(
+                send, answer.status, answer.body, answer.media_type, [*answer.headers, *headers]
+            )
 
     def _find(self, method: str, path: str) -> tuple[RestRoute, dict[str, str]]:
         """Returns the route and the names in its path. Raises the 404 or 405 problem."""
@@ -97,8 +119,8 @@ class RestApplication:
 
     async def _serve(
         self, route: RestRoute, parameters: dict[str, str], scope: Scope, receive: Receive
-    ) -> tuple[Answer, str]:
-        """Returns the answer, and the request's id in the audit log. Raises Problem."""
+    ) -> tuple[Answer, AdminRequest]:
+        """Returns the answer, and the admitted request. Raises Problem."""
         check_page(scope, self._origins)
         header = partial(header_values, scope["headers"])
         peer = peer_in(scope)
@@ -118,14 +140,22 @@ class RestApplication:
                 body = await admitted.read()
             kind = ",".join(header(b"content-type")).partition(";")[0].strip().lower()
             call.body = RestRequest(
-                call, self._s, parameters["topic"], query, kind, body, admitted.admit_again, self._topics
+                call,
+                self._s,
+                parameters["topic"],
+                query,
+                kind,
+                body,
+                admitted.admit_again,
+                self._topics,
+                self._reads,
             )
             answer = await self._dispatch.perform(route.row, call)
         finally:
             call.body = None  # It refers back to the call, and that cycle would keep the body.
             counted.release()
         assert isinstance(answer, Answer)
-        return answer, call.request_id
+        return answer, call
 
 
 def _path_pattern(root: str, route: RestRoute) -> re.Pattern[str]:

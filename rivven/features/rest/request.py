@@ -7,6 +7,7 @@ from dataclasses import dataclass, field
 from typing import TYPE_CHECKING
 
 from rivven.app.services import Services
+from rivven.features.rest.read_pools import ReadPools
 from rivven.http.admin.routes import AdminRequest, Raw
 
 if TYPE_CHECKING:
@@ -31,6 +32,7 @@ class RestRequest:
     admit_again: Callable[[], Awaitable[None]]
     """Checks the login and the right once more, for a handler that has waited. Raises Problem."""
     topics: TopicFinder
+    reads: ReadPools
 
 
 @dataclass(frozen=True, slots=True)

@@ -16,12 +16,17 @@ if TYPE_CHECKING:
 class RestFeature:
     def __init__(self, s: Services) -> None:
         self._s = s
-        self._body_bytes = Ledger()  # Both ports share it, as they share the memory.
+        # Both ports share these, as they share the memory.
+        self._body_bytes = Ledger()
+        self._waiting_reads = Ledger()
+        self._read_bytes = Ledger()
 
     def application(
         self, dispatch: AdminDispatch, host_names: Collection[str], *, own_port: bool
     ) -> AsgiApplication:
         """Builds the ASGI application of one port; call it on a thread."""
         from rivven.features.rest.application import build_rest
+        from rivven.features.rest.read_pools import ReadPools
 
-        return build_rest(self._s, dispatch, self._body_bytes, host_names, own_port=own_port)
+        reads = ReadPools(self._waiting_reads, self._read_bytes)
+        return build_rest(self._s, dispatch, self._body_bytes, reads, host_names, own_port=own_port)

@@ -25,13 +25,17 @@ class TopicFinder:
         self._catch_up = CatchUp(metadata)
         self._turns: dict[UUID, int] = {}
 
+    async def catch_up(self) -> None:
+        """Waits for all earlier changes of topics. Raises the 503 problem."""
+        try:
+            await self._catch_up.wait(CATCH_UP_SECONDS)
+        except (RivvenError, TimeoutError):
+            raise refusal(UNAVAILABLE, "this node cannot tell now whether the topic exists") from None
+
     async def find(self, stored: str) -> Topic:
         """Returns a topic by its stored name. Raises Problem. The caller must have a right on that name."""
         if stored not in self._metadata.image.topics:
-            try:  # It may just have been created at another node, and senders do not retry a 404.
-                await self._catch_up.wait(CATCH_UP_SECONDS)
-            except (RivvenError, TimeoutError):
-                raise refusal(UNAVAILABLE, "this node cannot tell now whether the topic exists") from None
+            await self.catch_up()  # It may just have been created at another node, and nobody retries a 404.
         topic = self._metadata.image.topics.get(stored)
         if topic is None or topic.kept:
             raise refusal(NO_SUCH_TOPIC, "there is no such topic, and these routes create none")
