@@ -26,9 +26,10 @@ _FAILED = b'{"partition":%d,"offset":null,"error_code":%d,"error":"%b"}'
 _FIELDS = b'"offsets":[%b],"key_schema_id":null,"value_schema_id":null'
 
 
-async def offsets_answer(batches: Sequence[Batch], outcomes: Mapping[int, Produced]) -> Answer:
-    """Returns 200 if every batch is stored. A batch whose index is not in `outcomes` was not sent."""
-    problem = _first_problem(batches, outcomes)
+async def offsets_answer(
+    batches: Sequence[Batch], outcomes: Mapping[int, Produced], problem: Problem | None
+) -> Answer:
+    """A batch whose index is not in `outcomes` was not sent. Without a `problem`, all must be stored."""
     entries: dict[int, bytes] = {}
     async for some in current_time_slice().slices(_entries(batches, outcomes, problem)):
         entries.update(some)
@@ -39,15 +40,11 @@ async def offsets_answer(batches: Sequence[Batch], outcomes: Mapping[int, Produc
     return replace(failure, body=b"%b,%b}" % (failure.body.removesuffix(b"}"), fields))
 
 
-def _first_problem(batches: Sequence[Batch], outcomes: Mapping[int, Produced]) -> Problem | None:
-    """Returns the problem of the whole request. A doubt comes first, because a caller must not miss it."""
+def failure_of(batches: Sequence[Batch], outcomes: Mapping[int, Produced]) -> Problem:
+    """Returns the problem of a request with failed batches. A doubt comes first, lest the caller miss it."""
     failed = [index for index, outcome in outcomes.items() if outcome.error is not None]
-    if failed:
-        index = max(failed, key=lambda each: outcomes[each].in_doubt)
-        return _problem(outcomes[index], batches[index][1])
-    if len(outcomes) < len(batches):
-        return refusal(UNAVAILABLE, "the time ran out before all records were sent; post fewer at once")
-    return None
+    index = max(failed, key=lambda each: outcomes[each].in_doubt)
+    return _problem(outcomes[index], batches[index][1])
 
 
 def _problem(outcome: Produced, positions: Sequence[int]) -> Problem:

@@ -11,7 +11,7 @@ The leaders check everything again, and they alone decide. From there on, every 
 from __future__ import annotations
 
 import asyncio
-from collections import Counter
+from collections.abc import Iterable
 
 from msgspec.structs import replace
 
@@ -20,9 +20,10 @@ from rivven.cluster.metadata.topic_state import Topic
 from rivven.core.time_slices import current_time_slice
 from rivven.errors import ErrorCode, RivvenError
 from rivven.features.rest.batches import PLAIN, Batch, Target, is_quick, posted_batches, too_large
-from rivven.features.rest.errors import BAD_PAYLOAD, DENIED, NO_SUCH_PARTITION, refusal
-from rivven.features.rest.offsets import offsets_answer
+from rivven.features.rest.errors import BAD_PAYLOAD, DENIED, NO_SUCH_PARTITION, UNAVAILABLE, refusal
+from rivven.features.rest.offsets import failure_of, offsets_answer
 from rivven.features.rest.request import Answer, RestRequest
+from rivven.http.admin.problem_details import Problem
 from rivven.http.relay.produce import Produced, produce
 from rivven.records.compression import CODECS
 from rivven.records.key_placement import DEFAULT_PARTITIONER, PARTITIONERS
@@ -33,6 +34,9 @@ SENDING_SECONDS_MAX = 60.0
 
 Limit (Topics and records): time in which the batches of one HTTP request are sent, in seconds. Refusal: 503.
 """
+
+ADMISSION_SECONDS = 1.0
+"""After this time the next round checks the login again. Leaders check only rights."""
 
 _FORMATS = {f"application/vnd.kafka.{name}.v2+json": name for name in ("json", "binary", "text")}
 
@@ -79,8 +83,7 @@ async def _store(request: RestRequest, embedded: str, key: bytes | None) -> Answ
     # The leader's own verdict on a single record comes in time.
     if records > 1 and (rules := s.handles.rules_of(stored)) is not None and rules.on_write:
         batches = await _try_rules(request, rules, batches, target)
-    outcomes = await _send_in_rounds(request, replace(topic, name=request.topic), batches)
-    return await offsets_answer(batches, outcomes)
+    return await _send_in_rounds(request, replace(topic, name=request.topic), batches)
 
 
 def _target(request: RestRequest, topic: Topic) -> Target:
@@ -129,22 +132,35 @@ async def _try_rules(
     return passed
 
 
-async def _send_in_rounds(request: RestRequest, topic: Topic, batches: list[Batch]) -> dict[int, Produced]:
-    """Returns the outcomes by the index of their batch. A batch that was not sent has none."""
-    rounds: dict[int, list[int]] = {}
-    earlier = Counter[int]()
-    for index, (partition, _, _) in enumerate(batches):
-        rounds.setdefault(earlier[partition], []).append(index)
-        earlier[partition] += 1
-
+async def _send_in_rounds(request: RestRequest, topic: Topic, batches: list[Batch]) -> Answer:
     kafka, now = request.services.kafka_relay, asyncio.get_running_loop().time
-    deadline = now() + SENDING_SECONDS_MAX
+    began = admitted_at = now()
     outcomes: dict[int, Produced] = {}
-    for number, indexes in rounds.items():
+    for indexes in _rounds(batches):
+        if now() - began > SENDING_SECONDS_MAX:
+            late = refusal(UNAVAILABLE, "the time ran out before all records were sent; post fewer at once")
+            return await offsets_answer(batches, outcomes, late)
+        if now() - admitted_at > ADMISSION_SECONDS:
+            try:
+                await request.admit_again()
+            except Problem as problem:
+                return await offsets_answer(batches, outcomes, problem)
+            admitted_at = now()
         sent = [(batches[index][0], batches[index][2]) for index in indexes]
         # Later rounds wait for a quota. If they were refused, a body above the quota could never be stored.
-        produced = await produce(kafka, request.call, topic, sent, refuse_in_debt=number == 0)
+        produced = await produce(kafka, request.call, topic, sent, refuse_in_debt=not outcomes)
         outcomes.update(zip(indexes, produced, strict=True))
-        if any(each.error is not None for each in produced) or now() > deadline:
-            break
-    return outcomes
+        if any(each.error is not None for each in produced):
+            return await offsets_answer(batches, outcomes, failure_of(batches, outcomes))
+    return await offsets_answer(batches, outcomes, None)
+
+
+def _rounds(batches: list[Batch]) -> Iterable[list[int]]:
+    """Returns the indexes of each partition's first batch, then those of the second ones, and so on."""
+    rounds: dict[int, list[int]] = {}
+    earlier: dict[int, int] = {}
+    for index, (partition, _, _) in enumerate(batches):
+        number = earlier.get(partition, 0)
+        rounds.setdefault(number, []).append(index)
+        earlier[partition] = number + 1
+    return rounds.values()

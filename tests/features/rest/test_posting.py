@@ -2,7 +2,7 @@
 
 import base64
 import json
-from itertools import count
+from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 from confluent_kafka import OFFSET_BEGINNING, Consumer, KafkaError, Producer, TopicPartition
@@ -17,7 +17,6 @@ from tests.shipped.tenants import admin_of
 pytestmark = pytest.mark.slow
 
 SMALL = {"max.message.bytes": "1000"}
-_rules = count()
 
 
 def post(web, topic, records, embedded="json", **query):
@@ -58,14 +57,13 @@ def stored(door, topic, partitions=1):
 
 @pytest.fixture
 def cover(door):
-    """Adds data rules, which are removed after the test."""
+    """Adds a data rule for a topic, and returns its name."""
     with admin_of(door.broker) as admin:
-        names = []
 
         def add(topic, kind, **config):
-            names.append(f"posting-{next(_rules)}")
-            admin.add_data_rules([{"name": names[-1], "topics": [topic], "type": kind, "config": config}])
-            return names[-1]
+            name = f"posting-{topic}"
+            admin.add_data_rules([{"name": name, "topics": [topic], "type": kind, "config": config}])
+            return name
 
         yield add
 
@@ -217,6 +215,35 @@ def test_a_cache_finds_what_was_posted_to_its_topic(door, web):
     places(post(web, "cache.posted", [{"key": "a", "value": None}], "text"))
     caches = f"{door.broker.admin_url()}/v1/caches/posted"
     assert web.get(f"{caches}/a").status_code == 404 and web.get(f"{caches}/b").content == b"2"
+
+
+def limit_bytes(door, user, rate):
+    with admin_of(door.broker) as admin:
+        admin.set_quota({"user": user}, producer_byte_rate=rate)
+
+
+def test_a_body_above_its_quota_is_stored_whole(door):
+    topic = door.topic(**{"max.message.bytes": "100000"})
+    user = door.user((f"topic:{topic}", "produce")).user
+    limit_bytes(door, user, 200_000)
+    with door.client(door.token_of(user)) as web:
+        assert len(places(post(web, topic, [{"value": "v" * 60_000}] * 6))) == 6
+
+
+@pytest.mark.nightly
+def test_a_body_that_waits_for_its_quota_ends_with_its_token(door):
+    topic = door.topic(**SMALL)
+    user = door.user((f"topic:{topic}", "produce")).user
+    limit_bytes(door, user, 1_000)
+    token = door.api.post("/v1/tokens", {"name": "waiting", "owner": f"User:{user}"})
+    with door.client(token["token"]) as web, ThreadPoolExecutor(1) as pool:
+        posting = pool.submit(post, web, topic, [{"value": "v" * 600}] * 500)
+        door.broker.until(lambda: stored(door, topic))
+        door.api.delete(f"/v1/tokens/{token['id']}")
+        answer = posting.result()
+    refused(answer, 40101)
+    offsets = [each["offset"] for each in answer.json()["offsets"] if each["error_code"] is None]
+    assert offsets == [offset for _, offset in stored(door, topic)]
 
 
 FAULTS = """
