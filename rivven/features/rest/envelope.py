@@ -67,7 +67,7 @@ _STRING_ENVELOPE = msgspec.json.Decoder(_Envelope[str | None])
 _SCHEMA_FIELDS = ("key_schema", "value_schema", "key_schema_id", "value_schema_id")
 
 _ESCAPES = re.compile(rb"(?:\\u[0-9a-fA-F]{4}|\\[^u])++")
-_ALL_BUT_BRACKETS = re.compile(rb'"(?:[^"\\]++|\\.)*+"|[^"\[\]{}]++')
+_ALL_BUT_BRACKETS = re.compile(rb'(?:"(?:[^"\\]++|\\.)*+"|[^"\[\]{}]++)++')
 _TOO_DEEP = f"the JSON is nested more than {NESTING_MAX} levels deep"
 _REASON_CHARACTERS = 200
 
