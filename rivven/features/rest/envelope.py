@@ -62,8 +62,8 @@ class _Envelope(Struct, Generic[_Payload], forbid_unknown_fields=True):
     value_schema_id: int | UnsetType | None = UNSET
 
 
-_JSON_ENVELOPE = msgspec.json.Decoder(_Envelope[Raw])
-_STRING_ENVELOPE = msgspec.json.Decoder(_Envelope[str | None])
+_JSON_ENVELOPE: msgspec.json.Decoder[_Envelope[Any]] = msgspec.json.Decoder(_Envelope[Raw])
+_STRING_ENVELOPE: msgspec.json.Decoder[_Envelope[Any]] = msgspec.json.Decoder(_Envelope[str | None])
 _SCHEMA_FIELDS = ("key_schema", "value_schema", "key_schema_id", "value_schema_id")
 
 _ESCAPES = re.compile(rb"(?:\\u[0-9a-fA-F]{4}|\\[^u])++")

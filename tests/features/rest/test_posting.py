@@ -239,7 +239,7 @@ def test_a_body_that_waits_for_its_quota_ends_with_its_token(door):
     with door.client(token["token"]) as web, ThreadPoolExecutor(1) as pool:
         posting = pool.submit(post, web, topic, [{"value": "v" * 600}] * 500)
         door.broker.until(lambda: stored(door, topic))
-        door.api.delete(f"/v1/tokens/{token['id']}")
+        door.api.delete(f"/v1/tokens/{token['info']['id']}")
         answer = posting.result()
     refused(answer, 40101)
     offsets = [each["offset"] for each in answer.json()["offsets"] if each["error_code"] is None]
