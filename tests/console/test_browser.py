@@ -583,7 +583,8 @@ def test_console_offers_no_changes_to_a_read_only_user(console, broker):
         console.go(address)
         offered = console.texts("main button:not(.row, .sort, [type=submit], [hidden])")
         own_tokens = ["New token", "Rotate", "Revoke"] if name == "tokens" else []
-        assert [text for text in offered if text not in ("Next", "Copy", "Verify")] == own_tokens, name
+        only_reads = ("Next", "Copy", "Verify", "Run all checks")
+        assert [text for text in offered if text not in only_reads] == own_tokens, name
     console.go("topic?name=orders")
     console.sees("You may not read this topic.")
     console.log_in(Account("checkout", PASSWORD))
