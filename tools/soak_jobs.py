@@ -114,6 +114,7 @@ SERIES = [
     ("durability/test_kill_shred.py", KEYS, 10, 200),
     ("durability/test_kill_transactions.py", TRANSACTIONS, 100, 10_000),
     ("connect/test_postgres_kills.py", "rivven_connect/", 1, 20),
+    ("features/rest/test_cluster.py", f"features/rest http/relay {CLUSTER}", 1, 20),
     ("features/transforms/test_runner_kills.py", "rivven_connect/ rivven_client/", 1, 20),
     ("cluster/test_faults.py", CLUSTER, 1, 10),
     ("cluster/test_churn.py", f"{CLUSTER} {CONNECTIONS} {GROUPS} app core log benches/", 1, 5),
