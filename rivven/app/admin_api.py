@@ -31,7 +31,7 @@ from rivven.http.admin.services import AdminServices, AuditServices, BrokerView,
 from rivven.http.public_urls import PublicUrl
 from rivven.http.remote_endpoint import ADMIN_LISTENER, REST_LISTENER
 from rivven.identity.authenticator import CERTIFICATE_MECHANISM
-from rivven.identity.dev_profile import DEV_DIRECTORY, console_lines, write_admin_file
+from rivven.identity.dev_profile import DEV_DIRECTORY, console_lines, rest_line, write_admin_file
 from rivven.identity.first_admin import DEV_ADMIN
 from rivven.rights.allowed_networks import AllowedNetworks
 from rivven.tls.client_trust import PeerChain
@@ -111,10 +111,13 @@ class Administration:
         return f"{self.url}/console" if self.url and admin and admin.serves_console else ""
 
     def start_lines(self) -> list[str]:
-        """Returns the lines about the console that a development server prints at its start."""
-        if not self._config.dev or not self.console_url:
-            return []
-        return console_lines(self._config.data_dir / DEV_DIRECTORY, self.console_url, DEV_ADMIN)
+        """Returns the lines about the HTTP ports that a development server prints at its start."""
+        config, lines = self._config, list[str]()
+        if config.dev and self.console_url:
+            lines += console_lines(config.data_dir / DEV_DIRECTORY, self.console_url, DEV_ADMIN)
+        if config.dev and config.serves_rest_with_admin:
+            lines.append(rest_line(f"{self.url}/rest"))
+        return lines
 
     def open(self) -> None:
         """Connect the HTTP servers to their routes and TLS. Raises StartFailed for bad certificates."""

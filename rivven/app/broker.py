@@ -149,7 +149,8 @@ class Broker:
 
         s = self.services
         found = [bind for _, bind in listen_addresses(s.config)]
-        found += [*s.network.addresses().values(), self._administration.address, self._metrics_address]
+        found += [*s.network.addresses().values(), self._metrics_address]
+        found += [self._administration.address, self._administration.rest_address]
         if s.config.metrics.enabled:
             found.append(s.config.metrics.bind)
         return list(filter(None, found))

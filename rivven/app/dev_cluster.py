@@ -85,8 +85,12 @@ def _prepare_cluster_directory(directory: Path, ports: dict[int, int], *, first:
         dev_profile.write_client_files(shared, admin, servers, authority)
         draft.rename(directory / "node-1")
     dev_profile.update_address(shared, servers)
-    console = dev_profile.console_lines(shared, f"https://127.0.0.1:{ports[1] + 2}/console", DEV_ADMIN)
-    return dev_profile.cluster_start_lines(shared, servers, rivven_command()) + console
+    url = f"https://127.0.0.1:{ports[1] + 2}"
+    return [
+        *dev_profile.cluster_start_lines(shared, servers, rivven_command()),
+        *dev_profile.console_lines(shared, f"{url}/console", DEV_ADMIN),
+        dev_profile.rest_line(f"{url}/rest"),
+    ]
 
 
 def _node_settings(directory: Path, node: int, ports: dict[int, int]) -> dict[str, Any]:

@@ -197,7 +197,7 @@ class RestConfig(Strict):
     names: list[str] = Field(
         default=[],
         max_length=NAMES_MAX,
-        description="Host names that this listener accepts, besides the host of bind and the Admin API's names.",
+        description="Host names this listener accepts, besides the host of bind and the Admin API's names.",
     )
     allowed_origins: list[Text] = Field(
         default=[],

@@ -172,6 +172,11 @@ def console_lines(directory: Path, url: str, user: str) -> list[str]:
     ]
 
 
+def rest_line(url: str) -> str:
+    """Returns the line that shows where to store and read records over HTTP."""
+    return f"Records over HTTP: POST or GET {url}/topics/TOPIC/records (the same login, or a token)."
+
+
 def cluster_start_lines(directory: Path, bootstrap_servers: str, command: str) -> list[str]:
     """Returns the lines printed at every start of a development cluster."""
     client = _display_path(directory / CLIENT_FILE)

@@ -114,15 +114,16 @@ def _sections(config: Config) -> list[_Section]:
         for listener in config.listeners
         if listener.tls is not None
     ]
-    admin = config.admin if config.admin is not None and config.admin.enabled else None
-    callers = tuple(sorted(config.admin_names)) if admin is not None else ()
-    uses_shared = admin is not None and admin.tls is None and not admin.tls_ends_at_proxy
+    has_admin_api = config.admin is not None and config.admin.enabled
+    callers = tuple(sorted(config.rest.own_names.union(config.admin_names if has_admin_api else ())))
+    http_tls = config.admin_tls if has_admin_api or config.rest.served_bind else None
+    uses_shared = http_tls is not None and http_tls is config.server.tls
     found = []
     if config.server.tls is not None and (shared or uses_shared):
         found.append(_Section(config.server.tls, "server.tls", shared, callers if uses_shared else ()))
     found += own
-    if admin is not None and admin.tls is not None:
-        found.append(_Section(admin.tls, "admin.tls", (), callers))
+    if http_tls is not None and not uses_shared:
+        found.append(_Section(http_tls, "admin.tls", (), callers))
     return found
 
 

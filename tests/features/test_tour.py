@@ -289,6 +289,16 @@ def test_cache_serves_its_owner_and_denies_a_stranger_with_all_features_on(broke
         assert http.get("/v1/caches/logins/ann").status_code == 404
 
 
+def test_http_stores_and_reads_a_record_and_denies_a_stranger_with_all_features_on(broker, kafka, guest):
+    kafka.create("hooks")
+    route = "/rest/topics/hooks/records"
+    with web(broker) as http, web(broker, guest) as stranger:
+        assert stranger.post(route, content=b"forged").json()["error_code"] == 40301
+        assert http.post(route, content=b"paid").status_code == 200
+        assert [each["value"] for each in http.get(f"{route}?from=earliest").json()["records"]] == ["paid"]
+    assert values(kafka, "hooks") == ["paid"]
+
+
 def test_trusted_transform_filters_records_with_all_features_on(broker, kafka, rivven, tmp_path):
     (tmp_path / "clean.wasm").write_bytes(guests.drop(b"spam"))
     rivven("wasm keygen vendor")

@@ -17,7 +17,7 @@ BODIES_BYTES_MAX = 64 << 20
 """A body counts until its request is answered.
 
 Pool (Admin API and console): bodies of the requests that store records, in bytes. Refusal: 429.
-Share: nine tenths. Kept in: features.rest.bodies.
+Share: nine tenths. Kept in: features.rest.bodies, features.rest.start.
 """
 
 

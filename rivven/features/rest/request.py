@@ -25,7 +25,7 @@ class RestRequest:
     topic: str
     """As the caller names it. `call.stored_topic` gives the name in the metadata."""
     query: Mapping[str, bytes]
-    """Only parameters that the route takes, each given once. They are bytes, because a key need not be text."""
+    """Only parameters that the route takes, each given once. Values are bytes, as a key need not be text."""
     content_type: str
     """In lower case and without parameters; empty if none was sent."""
     body: bytes = field(repr=False)

@@ -1,4 +1,4 @@
-"""Connects the routes for records to the broker. The rest of the feature is imported with its first request."""
+"""Connects the routes for records to the broker. The other modules are imported with the first request."""
 
 from __future__ import annotations
 

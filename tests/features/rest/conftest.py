@@ -11,6 +11,7 @@ QUICK_LOGINS = {"auth": {"scram": {"iterations": 4096}}}
 @pytest.fixture(scope="session")
 def door(tmp_path_factory):
     extra = QUICK_LOGINS | {"rest": {"bind": "127.0.0.1:0", "allowed_origins": [PAGE]}}
+    extra["tenants"] = {"issuer_networks": ["127.0.0.1/32"]}
     broker = ShippedBroker(tmp_path_factory.mktemp("rest"), settings=NO_RETENTION_CHECK, extra=extra)
     with broker.unharmed():
         yield Door(broker)

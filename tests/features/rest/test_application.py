@@ -1,0 +1,266 @@
+"""What every route for records shares: ports, logins, errors, pages of other sites, and bounds."""
+
+import http.client
+import socket
+from contextlib import ExitStack, closing
+from dataclasses import replace
+from urllib.parse import urlsplit
+
+import httpx
+import pytest
+
+from rivven.features.rest.bodies import BODIES_BYTES_MAX, BODY_BYTES_MAX
+from rivven.http.admin.server import REST_CONNECTIONS_PER_PEER_MAX
+from tests.architecture.source import select
+from tests.conformance.client import Client
+from tests.conformance.web import Web, web_of
+from tests.console.visitor import Visitor
+from tests.features.bridges.sites import Site
+from tests.features.bridges.test_unused import noting_imports
+from tests.features.rest.door import PAGE
+from tests.features.tenants.exchanging import give, issuer_body
+from tests.shipped import trail
+from tests.shipped.broker import ShippedBroker
+from tests.shipped.client_certificates import ClientAuthority
+from tests.shipped.issuer import ScriptedIssuer
+from tests.shipped.pki import https_context
+from tests.shipped.tenants import make_tenant
+
+pytestmark = pytest.mark.slow
+
+FOREIGN = "https://other.example.com"
+
+
+@pytest.fixture
+def records(door):
+    """The path of a new topic's records."""
+    return f"/topics/{door.topic()}/records"
+
+
+def stored(client, records):
+    return [each["value"] for each in client.get(f"{records}?from=earliest").json()["records"]]
+
+
+def code(answer):
+    found = answer.json()
+    assert list(found) == ["error_code", "message"]
+    assert str(found["error_code"]).startswith(str(answer.status_code))
+    return found["error_code"]
+
+
+def announce(door, records, token, size):
+    """Announces a body to the port of `rest.bind`. Returns the socket, and the first status: 100 to go on."""
+    plain = socket.create_connection(("127.0.0.1", urlsplit(door.own_url).port), 60)
+    sock = https_context(door.ca).wrap_socket(plain, server_hostname="localhost")
+    head = f"POST {records} HTTP/1.1\r\nHost: localhost\r\nAuthorization: Bearer {token}\r\n"
+    sock.sendall(f"{head}Content-Length: {size}\r\nExpect: 100-continue\r\n\r\n".encode())
+    return sock, int(sock.recv(4096).split()[1])
+
+
+def test_each_port_stores_by_password_or_token_under_its_own_listener_name(door, web, records):
+    user = door.user(("topic:*", "produce"))
+    token = door.token_of(user.user)
+    for url, listener in (door.url, "admin"), (door.own_url, "rest"):
+        with door.client("", url) as client:
+            for password in user.password, token:
+                assert client.post(records, content=listener, auth=(user.user, password)).status_code == 200
+        wanted = {"action": "login", "principal": f"User:{user.user}", "listener": listener}
+        trail.wait_for(door.broker, lambda event, wanted=wanted: wanted.items() <= event.items())
+    assert stored(web, records) == ["admin", "admin", "rest", "rest"]
+
+
+def test_own_port_serves_nothing_else(door):
+    with door.client(url=door.own_url) as client:
+        for path in "/v1/whoami", "/metrics", "/console/", "/registry/subjects", "/rest/topics/a/records":
+            assert code(client.get(path)) == 404
+
+
+def test_refusals_have_confluents_format_and_store_nothing(door, web, records):
+    with door.client("") as nobody, door.client(door.token_of(door.user().user)) as stranger:
+        assert code(nobody.post(records, content="x")) == 40101
+        assert code(stranger.post(records, content="x")) == 40301
+        assert code(stranger.get(records)) == code(stranger.get("/topics/absent/records")) == 40301
+    assert code(web.post("/topics/absent/records", content="x")) == 40401
+    assert code(web.post("/topics/%ff/records", content="x")) == 400
+    assert code(web.post(records, content="x", headers={"Content-Encoding": "gzip"})) == 415
+    assert code(web.post(records, content="x", headers={"Host": "other.example.com"})) == 421
+    assert code(wrong := web.put(records)) == 405 and wrong.headers["allow"] == "GET, POST"
+    for query, name in ("kye=a", "kye"), ("key=a&key=b", "key"):
+        assert code(wrong := web.post(f"{records}?{query}", content="x")) == 42206
+        assert wrong.json()["message"].startswith(f"query.{name}:")
+    assert stored(web, records) == []
+
+
+def test_metrics_name_routes_and_never_topics_or_paths(door, web, records):
+    series = 'rivven_admin_request_seconds_count{route="POST /rest/topics/{topic}/records"'
+    before = door.broker.metric(series, required=False)
+    web.post(records, content="x")
+    web.get("/unheard-of")
+    assert door.broker.metric(series) == before + 1
+    assert "unheard-of" not in door.broker.metrics() and records not in door.broker.metrics()
+
+
+def test_jwt_of_a_tenant_needs_the_prefix_and_reaches_only_that_tenant(door, web):
+    with ScriptedIssuer(door.broker.pki) as issuer:
+        tenant = make_tenant(door.broker, "doorway", idp_issuers=[issuer_body(issuer)])
+        give(tenant.api(), "writers", "user:ida", ("topic:*", "produce"))
+        with tenant.admin() as admin:
+            admin.create_topic("doorbell")
+        records, prefix = "/topics/doorbell/records", "/tenants/doorway/namespaces/prod"
+        for url in door.url, door.own_url:
+            with door.client(issuer.token("ida"), url) as ida:
+                assert ida.post(prefix + records, content="ring").status_code == 200
+                assert code(ida.post(records, content="lost")) == 40101
+    account = tenant.account()
+    with door.client("", auth=(account.user, account.password)) as alice:
+        assert stored(alice, records) == stored(alice, prefix + records) == ["ring", "ring"]
+        assert code(alice.get(f"/tenants/other{records}")) == 40301
+    assert code(web.get(f"{records}?from=earliest")) == 40401
+    assert code(web.get(prefix + records)) == 40301
+
+
+def test_listed_page_may_use_the_own_port_with_a_token_and_read_its_refusals(door, web, records):
+    with door.client("", door.own_url) as page:
+        page.headers.update({"Origin": PAGE, "Sec-Fetch-Site": "cross-site"})
+        asked = page.options(records)
+        assert asked.status_code == 204 and "authorization" in asked.headers["access-control-allow-headers"]
+        basic = page.post(records, content="forged", auth=(door.broker.admin.user, door.token))
+        assert code(basic) == 40101 and "Basic" not in basic.headers["www-authenticate"]
+        page.headers["Authorization"] = f"Bearer {door.token}"
+        done = page.post(records, content="wanted")
+        large = page.post(records, content=bytes(BODY_BYTES_MAX + 1))
+    assert code(large) == 41301
+    for answer in asked, basic, done, large:
+        assert answer.headers["access-control-allow-origin"] == PAGE
+        assert "access-control-allow-credentials" not in answer.headers
+    assert stored(web, records) == ["wanted"]
+
+
+def test_other_pages_are_refused_whatever_login_the_browser_adds(door, web, records):
+    pages = [{"Origin": FOREIGN}, {"Origin": "null"}, {"Origin": f"{PAGE}.example.org"}]
+    pages += [{"Sec-Fetch-Site": "cross-site"}, {"Sec-Fetch-Site": "same-site"}]
+    for url, more in (door.url, [{"Origin": PAGE}]), (door.own_url, []):
+        with door.client("", url, auth=(door.broker.admin.user, door.token)) as browser:
+            for headers in pages + more:
+                for method in "POST", "GET":
+                    answer = browser.request(method, records, headers=headers)
+                    assert code(answer) == 40301 and "access-control-allow-origin" not in answer.headers
+    assert Visitor(web_of(door.broker)).web.post(f"/rest{records}", {}).status == 401
+    assert stored(web, records) == []
+
+
+def test_no_answer_can_be_run_or_kept_by_a_browser(web, records):
+    web.post(records, content="<script>alert(1)</script>", headers={"Content-Type": "text/html"})
+    for path in f"{records}?from=earliest", f"{records}?<script>=1":
+        headers = web.get(path, headers={"Accept": "text/html", "Sec-Fetch-Site": "none"}).headers
+        assert headers["content-type"].endswith("json") and headers["cache-control"] == "no-store"
+        assert headers["x-content-type-options"] == "nosniff"
+        assert "default-src 'none'" in headers["content-security-policy"]
+
+
+def test_body_may_have_4_mib_whether_announced_or_in_chunks(door, web):
+    records = f"/topics/{door.topic(max_message_bytes=2 * BODY_BYTES_MAX)}/records"
+    largest = bytes(BODY_BYTES_MAX)
+    assert code(web.post(records, content=iter([largest, b"x"]))) == 41301
+    assert web.post(records, content=largest).json()["offsets"][0]["offset"] == 0
+
+
+def test_no_body_is_asked_of_a_caller_who_is_refused(door, records):
+    stranger = door.token_of(door.user().user)
+    for token, size, wanted in ("wrong", 1, 401), (stranger, 1, 403), (door.token, BODY_BYTES_MAX + 1, 413):
+        sock, status = announce(door, records, token, size)
+        sock.close()
+        assert status == wanted
+
+
+def test_bodies_of_one_user_leave_memory_for_others_and_give_it_back(door, web, records):
+    token = door.token_of(door.user(("topic:*", "produce")).user)
+
+    def status_of_one_more(sockets):
+        sock, status = announce(door, records, token, BODY_BYTES_MAX)
+        sockets.enter_context(sock)
+        return status
+
+    share = BODIES_BYTES_MAX * 9 // 10 // BODY_BYTES_MAX
+    with ExitStack() as sockets, door.client(token) as same_user:
+        statuses = [status_of_one_more(sockets) for _ in range(share + 1)]
+        assert statuses == [100] * share + [429]
+        in_chunks = same_user.post(records, content=iter([bytes(BODY_BYTES_MAX)]))
+        assert code(in_chunks) == 42901 and in_chunks.headers["retry-after"] == "1"
+        assert web.post(records, content="other").status_code == 200
+    with ExitStack() as sockets:
+        door.broker.until(lambda: status_of_one_more(sockets) == 100)
+    assert stored(web, records) == ["other"]
+
+
+def test_callers_who_fill_their_connections_leave_room_for_administrators(door, records):
+    context, port = https_context(door.ca), urlsplit(door.url).port
+
+    def status_on_new_connection(token, path):
+        connection = kept.enter_context(
+            closing(http.client.HTTPSConnection("localhost", port, context=context))
+        )
+        connection.request("GET", path, headers={"Authorization": f"Bearer {token}"})
+        return connection.getresponse().status
+
+    tokens = [door.token_of(door.user().user) for _ in range(4)]
+    with ExitStack() as kept:
+        admitted = 0
+        for token in tokens:
+            while status_on_new_connection(token, f"/rest{records}") == 403:
+                admitted += 1
+        assert admitted == REST_CONNECTIONS_PER_PEER_MAX
+        assert status_on_new_connection(door.token, "/v1/whoami") == 200
+        with door.client(url=door.own_url) as client:
+            assert client.post(records, content="x").status_code == 200
+
+
+def test_own_port_needs_no_admin_api_and_knows_certificates_proxies_and_policies(tmp_path):
+    authority, policies = ClientAuthority(tmp_path / "clients"), tmp_path / "policies"
+    policies.mkdir()
+    (policies / "rest.cedar").write_text(
+        '@id("devices") permit(principal, action, resource is Topic)'
+        ' when { context.listener == "rest" && context.mechanism == "mtls" };'
+    )
+    admin = {"enabled": False, "tls": authority.required_by(tmp_path), "trusted_proxies": ["127.0.0.2"]}
+    rights = {"super_users": ["User:admin"], "authorizers": ["cedar"], "cedar": {"policy_dir": str(policies)}}
+    rest = {"bind": "127.0.0.1:0", "names": ["records.example.com"], "allowed_origins": [PAGE]}
+    broker = ShippedBroker(tmp_path, extra={"admin": admin, "rest": rest, "authorization": rights})
+    with broker.unharmed():
+        assert not broker.ready["admin"]
+        Site(broker).create("readings")
+        url, records = f"https://{broker.ready['rest']}", "/topics/readings/records"
+        files = authority.issue("sensor")
+        sensor = Web(url, broker.pki.ca).with_certificate(files)
+        assert replace(sensor, headers={"Host": "records.example.com"}).post(records, 1).status == 200
+        assert replace(sensor, headers={"Origin": FOREIGN}).post(records, 2).status == 403
+        assert replace(sensor, headers={"Origin": PAGE}).post(records, 3).status == 401
+        assert [each["value"] for each in sensor.get(f"{records}?from=earliest").json["records"]] == ["1"]
+
+        context = https_context(broker.pki.ca)
+        context.load_cert_chain(files.certificate, files.key)
+        transport = httpx.HTTPTransport(verify=context, local_address="127.0.0.2")
+        with httpx.Client(base_url=url, transport=transport, trust_env=False, timeout=60) as proxy:
+            proxy.headers["X-Forwarded-For"] = "192.0.2.7"
+            assert code(proxy.post(records, content="4")) == 40101  # The certificate is the proxy's own.
+            assert proxy.post(records, auth=(broker.admin.user, broker.admin.password)).status_code == 200
+        trail.wait_for(broker, lambda event: (event["client_ip"], event["listener"]) == ("192.0.2.7", "rest"))
+
+
+def test_insecure_broker_imports_nothing_unasked_refuses_pages_and_can_turn_the_routes_off(tmp_path):
+    rights = {"super_users": ["User:ANONYMOUS"]}
+    broker = ShippedBroker(tmp_path, protocols=("plaintext",), extra={"server": {}, "authorization": rights})
+    late = set(select("rivven.features.rest")) - {"rivven.features.rest", "rivven.features.rest.start"}
+    with noting_imports(broker).unharmed():
+        with Client(broker.connection("plaintext")) as kafka:
+            records = f"/rest/topics/{kafka.create_topic()}/records"
+        with httpx.Client(base_url=f"http://{broker.ready['admin']}", trust_env=False, timeout=60) as client:
+            assert client.get("/v1/whoami").status_code == 200
+            assert late and not late & set((tmp_path / "imported").read_text().split())
+            assert code(client.post(records, data={"a": "form"}, headers={"Origin": FOREIGN})) == 40301
+            assert client.post(records, content="curl").status_code == 200
+            assert stored(client, records) == ["curl"]
+            broker.change(rest={"enabled": False, "bind": "127.0.0.1:0"})
+            broker.restart()
+            assert code(off := client.post(records, content="x")) == 404 and "rest.enabled" in off.text
+            assert "rest" not in broker.ready
