@@ -754,7 +754,8 @@ admin:
   # tls: {cert_path: ..., key_path: ...}
   # Networks whose addresses may connect here; empty allows all.
   allowed_cidrs: []
-  # Networks of the HTTP proxies whose forwarded_header is trusted, here and on the registry's port.
+  # Networks of the HTTP proxies whose forwarded_header is trusted, here and on the ports of
+  # schema_registry.bind and rest.bind.
   trusted_proxies: []
   # The header to which the proxies add their client's address. The other one is ignored. One of:
   # x-forwarded-for, forwarded.
@@ -774,6 +775,17 @@ schema_registry:
   bind: null
   # Host names the registry accepts, besides the host of bind and the Admin API's names.
   names: []
+
+# Records over HTTP.
+rest:
+  # Whether the routes are served; by default only on a loopback address.
+  enabled: null
+  # A listener for these routes alone, with the Admin API's TLS settings.
+  bind: null
+  # Host names this listener accepts, besides the host of bind and the Admin API's names.
+  names: []
+  # Origins, such as https://shop.example.com, whose pages may call this listener with a Bearer token.
+  allowed_origins: []
 
 # Metrics and health.
 metrics:
