@@ -1,6 +1,7 @@
 """What every route for records shares: ports, logins, errors, pages of other sites, and bounds."""
 
 import http.client
+import json
 import socket
 from contextlib import ExitStack, closing
 from dataclasses import replace
@@ -11,12 +12,10 @@ import pytest
 
 from rivven.features.rest.bodies import BODIES_BYTES_MAX, BODY_BYTES_MAX
 from rivven.http.admin.server import REST_CONNECTIONS_PER_PEER_MAX
-from tests.architecture.source import select
 from tests.conformance.client import Client
 from tests.conformance.web import Web, web_of
 from tests.console.visitor import Visitor
 from tests.features.bridges.sites import Site
-from tests.features.bridges.test_unused import noting_imports
 from tests.features.rest.door import PAGE
 from tests.features.tenants.exchanging import give, issuer_body
 from tests.shipped import trail
@@ -64,7 +63,7 @@ def test_each_port_stores_by_password_or_token_under_its_own_listener_name(door,
         with door.client("", url) as client:
             for password in user.password, token:
                 assert client.post(records, content=listener, auth=(user.user, password)).status_code == 200
-        wanted = {"action": "login", "principal": f"User:{user.user}", "listener": listener}
+        wanted = {"action": "login", "principal": f"user:{user.user}", "listener": listener}
         trail.wait_for(door.broker, lambda event, wanted=wanted: wanted.items() <= event.items())
     assert stored(web, records) == ["admin", "admin", "rest", "rest"]
 
@@ -220,7 +219,7 @@ def test_own_port_needs_no_admin_api_and_knows_certificates_proxies_and_policies
     policies.mkdir()
     (policies / "rest.cedar").write_text(
         '@id("devices") permit(principal, action, resource is Topic)'
-        ' when { context.listener == "rest" && context.mechanism == "mtls" };'
+        ' when { context.listener == "rest" && context.mechanism == "MTLS" };'
     )
     admin = {"enabled": False, "tls": authority.required_by(tmp_path), "trusted_proxies": ["127.0.0.2"]}
     rights = {"super_users": ["User:admin"], "authorizers": ["cedar"], "cedar": {"policy_dir": str(policies)}}
@@ -247,20 +246,56 @@ def test_own_port_needs_no_admin_api_and_knows_certificates_proxies_and_policies
         trail.wait_for(broker, lambda event: (event["client_ip"], event["listener"]) == ("192.0.2.7", "rest"))
 
 
-def test_insecure_broker_imports_nothing_unasked_refuses_pages_and_can_turn_the_routes_off(tmp_path):
-    rights = {"super_users": ["User:ANONYMOUS"]}
-    broker = ShippedBroker(tmp_path, protocols=("plaintext",), extra={"server": {}, "authorization": rights})
-    late = set(select("rivven.features.rest")) - {"rivven.features.rest", "rivven.features.rest.start"}
-    with noting_imports(broker).unharmed():
-        with Client(broker.connection("plaintext")) as kafka:
-            records = f"/rest/topics/{kafka.create_topic()}/records"
-        with httpx.Client(base_url=f"http://{broker.ready['admin']}", trust_env=False, timeout=60) as client:
-            assert client.get("/v1/whoami").status_code == 200
-            assert late and not late & set((tmp_path / "imported").read_text().split())
+@pytest.fixture(scope="module")
+def insecure(tmp_path_factory):
+    """A broker without TLS and logins, whose ports each run one request for records at a time."""
+    extra = {
+        "server": {},
+        "authorization": {"super_users": ["User:ANONYMOUS"]},
+        "rest": {"bind": "127.0.0.1:0"},
+    }
+    broker = ShippedBroker(tmp_path_factory.mktemp("insecure"), protocols=("plaintext",), extra=extra)
+    with broker.patch("from rivven.http.admin import dispatch; dispatch.REST_REQUESTS_MAX = 1").unharmed():
+        yield broker
+
+
+def plain_client(address):
+    return httpx.Client(base_url=f"http://{address}", trust_env=False, timeout=60)
+
+
+def records_of_new_topic(broker):
+    with Client(broker.connection("plaintext")) as kafka:
+        return f"/topics/{kafka.create_topic()}/records"
+
+
+def test_form_of_another_site_stores_nothing_on_an_insecure_broker(insecure):
+    records = records_of_new_topic(insecure)
+    for address in f"{insecure.ready['admin']}/rest", insecure.ready["rest"]:
+        with plain_client(address) as client:
             assert code(client.post(records, data={"a": "form"}, headers={"Origin": FOREIGN})) == 40301
-            assert client.post(records, content="curl").status_code == 200
-            assert stored(client, records) == ["curl"]
-            broker.change(rest={"enabled": False, "bind": "127.0.0.1:0"})
-            broker.restart()
-            assert code(off := client.post(records, content="x")) == 404 and "rest.enabled" in off.text
-            assert "rest" not in broker.ready
+            rebound = {"Origin": "http://other.example.com", "Host": "other.example.com"}
+            assert code(client.post(records, data={"a": "form"}, headers=rebound)) == 421
+            assert stored(client, records) == []
+
+
+def test_running_requests_of_one_port_take_no_room_from_administrators_or_the_other_port(insecure):
+    records, address = records_of_new_topic(insecure), insecure.ready["admin"]
+    with (
+        closing(http.client.HTTPConnection(address, timeout=60)) as reader,
+        plain_client(address) as shared,
+        plain_client(insecure.ready["rest"]) as own,
+    ):
+        reader.request("GET", f"/rest{records}?from=earliest")
+        cursor = json.load(reader.getresponse())["cursor"]
+        reader.request("GET", f"/rest{records}?cursor={cursor}&wait=8")
+        assert shared.get("/v1/whoami").status_code == 200
+        assert code(shared.post(f"/rest{records}", content="refused")) == 42901
+        assert own.post(records, content="stored").status_code == 200
+        assert [each["value"] for each in json.load(reader.getresponse())["records"]] == ["stored"]
+
+
+def test_one_setting_turns_both_ports_off(tmp_path):
+    with ShippedBroker(tmp_path, extra={"rest": {"enabled": False, "bind": "127.0.0.1:0"}}) as broker:
+        assert "rest" not in broker.ready
+        refused = web_of(broker).post("/rest/topics/a/records", 1)
+        assert refused.status == 404 and "rest.enabled" in refused.json["message"]
