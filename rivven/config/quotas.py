@@ -53,7 +53,7 @@ class RateConfig(Strict):
 
 
 class RateLimitingConfig(Strict):
-    """Rates of requests; whoever is above one is throttled, never refused."""
+    """Rates of requests. A Kafka client above one is throttled, and an HTTP caller gets 429."""
 
     enabled: bool = Field(default=True, description="Whether rate limits are enforced.")
     # `global` is a Python keyword.

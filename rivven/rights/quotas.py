@@ -3,8 +3,8 @@
 A quota's *key* is its configuration name, such as `producer_byte_rate`. An *allowance* is a token bucket that
 refills at the quota's rate. A client may overdraw it, and then waits until that *debt* is repaid.
 
-Nothing is refused: a client that exceeds its quota waits until its allowance has recovered. This module only
-computes the delay. The callers sleep, close connections and fill in the responses.
+A client that exceeds its quota waits until its allowance has recovered. This module only computes the delay.
+The callers sleep, close connections, fill in the responses, or refuse a request that came over HTTP.
 
 Kafka's order of precedence, for each key by itself: (user, client), (user, any client), user, (any user,
 client), (any user, any client), any user, client, any client. The level that applies also says who shares
