@@ -42,6 +42,7 @@ from tests.shipped import erasures, trail
 from tests.shipped.command import RIVVEN, execute
 from tests.shipped.connection import Account
 from tests.shipped.plain_logins import PlainLoginBroker
+from tests.shipped.records_http import RecordsHttp
 from tests.shipped.tenants import admin_of, api_of, make_tenant, rivven_as
 from tests.shipped.waiting import until
 
@@ -265,6 +266,20 @@ def cache_put(w):
     return w.home.arrived(topics)
 
 
+def http_batch(w):
+    with RecordsHttp(w.home.broker, w.home.analyst) as http:
+        for topic in (topics := empty_topics(w.home, "http-batch-{}")):
+            http.post_batch(topic, b"order", ORDER)
+    return w.home.arrived(topics)
+
+
+def http_value(w):
+    with RecordsHttp(w.home.broker, w.home.analyst) as http:
+        for topic in (topics := empty_topics(w.home, "http-value-{}")):
+            http.post_value(topic, ORDER)
+    return w.home.arrived(topics)
+
+
 def transform_output(w):
     w.home.create(inputs := named("to-output-{}"))
     w.home.produce((topic, ORDER) for topic in inputs)
@@ -416,6 +431,14 @@ def cache_get(w):
         answers = [http.get(f"/v1/caches/{topic.removeprefix('cache.')}/order") for topic in topics]
     assert {answer.status_code for answer in answers} == {200, 404}
     return [answer.content for answer in answers]
+
+
+def http_read(w):
+    w.home.fill(topics := named("http-read-{}"))
+    with RecordsHttp(w.home.broker, w.home.analyst) as http:
+        found = [b"".join(page.text for page in http.pages(topic)) for topic in topics]
+    assert all(LAST in text for text in found)
+    return found
 
 
 def rules_test(w):

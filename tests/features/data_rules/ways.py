@@ -48,6 +48,8 @@ WAYS = {
     "transaction": Way(),
     "console produce": Way("rivven.http.console.records, POST /console/api/topics/{topic}/messages"),
     "cache put": Way("PUT /v1/caches/{cache}/{key}, DELETE /v1/caches/{cache}/{key}"),
+    "http batch": Way("rivven.features.rest.produce, POST /rest/topics/{topic}"),
+    "http value": Way("POST /rest/topics/{topic}/records"),
     "transform output": Way("rivven_connect.transform_loop"),
     "source": Way(
         "rivven_connect.postgres.capture, rivven_connect.postgres.outbox, rivven_connect.postgres.source"
@@ -75,6 +77,7 @@ WAYS = {
     "cache get": Way(
         "rivven.features.caches.service, rivven.features.caches.index, GET /v1/caches/{cache}/{key}"
     ),
+    "http read": Way("rivven.features.rest.read, GET /rest/topics/{topic}/records"),
     "rules test": Way("rivven.features.data_rules.record_sampling, POST /v1/rules/test"),
     "rules scan": Way("rivven.features.data_rules.pii_search, GET /v1/rules/scan/{topic}"),
     "transform input": Way(),
@@ -126,6 +129,7 @@ NO_WAYS = {
     "It gives only the schema ids that records name.": "rivven.features.bridges.schema_samples",
     "It only removes records, and serves none.": "rivven.features.erasure.bucket_objects",
     "It only sends its callers' Produce and Fetch.": "rivven.http.relay.produce, rivven.http.relay.fetch",
+    "It only reports where a posted record was stored.": "rivven.features.rest.offsets",
     "It is an ordinary client.": "rivven_cli.bench.simulated_clients",
     "They name a topic, and neither take nor give a record.": (
         "POST /v1/cluster/elections, POST /v1/cluster/topics/{topic}/replicas, POST /v1/keys/start-over,"

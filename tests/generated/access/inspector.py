@@ -1,7 +1,8 @@
 """Compares a broker with the model, as the holder of each credential that there ever was.
 
 All probes after every step would take too long. A credential that works sends the everyday ones, some whose
-verdict the step has changed, some whose verdict has not been seen yet, and a few more.
+verdict the step has changed, some whose verdict has not been seen yet, and a few more. It produces
+and reads over HTTP whenever that verdict has changed.
 """
 
 from __future__ import annotations
@@ -22,6 +23,7 @@ from tests.generated.access.sessions import Session
 from tests.generated.access.site import NAMES, Site
 
 EVERYDAY = ("PRODUCE", "FETCH", "DELETE_TOPICS", "CREATE_TOPICS")
+READ_OVER_HTTP = f"/rest/topics/{NAMES[0]}/records?from=earliest"
 PATIENCE_SECONDS = 30
 """For what the manual promises within a second, on a machine that may stall."""
 
@@ -107,7 +109,8 @@ class Inspector:
         with closing(Session(self._site.broker, session.secret)) as new:
             agree(f"{label} logs in", new.connect("PLAIN"), False)
             agree(f"the listener answers {label}", new.refusal, code)
-            for request in ("GET /v1/topics", "GET /registry/subjects", "POST /console/session"):
+            reads = ("/v1/topics", "/registry/subjects", READ_OVER_HTTP)
+            for request in (*(f"GET {path}" for path in reads), "POST /console/session"):
                 method, path = request.split()
                 answer = new.send(method, path, None, session.secret.headers)
                 found = answer.status
@@ -123,6 +126,8 @@ class Inspector:
         agree(f"the old connection of {label} is served", session.is_connected(), False)
         agree(f"the console serves {label}", session.is_in_console(), False)
         agree(f"the Admin API answers {label}", session.ask("GET", "/v1/topics").status, 401)
+        if self._site.program is None:
+            agree(f"a read over HTTP answers {label}", session.ask("GET", READ_OVER_HTTP).status, 401)
         with closing(Session(self._site.broker, session.secret)) as new:
             for mechanism in session.secret.mechanisms:
                 agree(f"{label} logs in by {mechanism}", new.connect(mechanism), False)
@@ -145,10 +150,12 @@ class Inspector:
         def some(aims, count):
             return random.sample(aims, min(count, len(aims)))
 
-        flipped = some([aim for aim in verdicts if verdicts[aim] != holder.verdicts.get(aim, False)], 5)
+        all_flipped = [aim for aim in verdicts if verdicts[aim] != holder.verdicts.get(aim, False)]
+        flipped = some(all_flipped, 5)
         unseen = {aim[0]: aim for aim in verdicts if (aim[0], verdicts[aim]) in self.unseen}
         chosen = [*flipped, *some(list(verdicts), 1), *some(list(unseen.values()), unseen_max)]
         everyday = [aim for aim in verdicts if aim[0].key in EVERYDAY]
+        everyday += [aim for aim in all_flipped if " /rest/" in aim[0].key]
         self._send(label, session, {aim: verdicts[aim] for aim in everyday + chosen}, random)
         if flipped or random.random() < 0.1:
             with closing(Session(self._site.broker, session.secret)) as new:
@@ -197,7 +204,7 @@ class Inspector:
 def _served_by(site, probes):
     """Leaves out the routes that an earlier release lacks. The console's are in no document."""
     newer = {f"GET /console/api/topics/{{topic}}/{change}/plan" for change in ("settings", "deletion")}
-    probes = [probe for probe in probes if probe.key not in newer]
+    probes = [probe for probe in probes if probe.key not in newer and " /rest/" not in probe.key]
     paths = site.admin.must("GET", "/openapi.json")["paths"]
     served = {f"{method.upper()} {path}" for path in paths for method in paths[path]}
     return [probe for probe in probes if " /v1/" not in probe.key or probe.key in served]

@@ -1,4 +1,4 @@
-"""A probe for each route of the Admin API, the registry and the console.
+"""A probe for each route of the Admin API, the registry, the console and records over HTTP.
 
 Most routes of the Admin API take one right, which the manual's table names. That is checked before the input
 is, so a change is aimed at something missing, with a body that no route takes. All other routes are listed
@@ -14,6 +14,7 @@ from pathlib import Path
 from tests.generated.access.probes import Probe, also, on_cluster_or
 from tests.generated.access.sessions import NAMESPACE, TENANT
 from tests.generated.access.site import NAMES, erasure_order
+from tests.shipped.records_http import media_type
 
 _MANUAL = Path(__file__).parents[3] / "docs/reference/admin-api.md"
 _ONE_RIGHT = re.compile(r"([a-z-]+) on (?:the (cluster)|([a-z-]+) (\S*)\{\w+\})")
@@ -197,6 +198,27 @@ def _of_the_registry():
             yield route(f"{method} /registry/{setting}/{{subject}}", f"alter-configs {TOPIC}")
 
 
+def _records(key, needs, query, body=None):
+    """These requests are valid, so an allowed one must succeed."""
+    method, path = key.split()
+
+    def send(session, ids, _random):
+        url = f"{path.format(topic=ids['name'])}?{query}"
+        answer = session.ask(method, url, body, {"Content-Type": media_type("text")})
+        said = f"{answer.status} {answer.text[:400]}"
+        assert answer.status in (200, 403), f"{key}: {said}"
+        return answer.status == 200, said
+
+    return Probe(key, needs, send)
+
+
+def _of_records():
+    topic = "/rest/topics/{topic}"
+    yield _records(f"POST {topic}", f"write {TOPIC}", "", {"records": [{"key": "k", "value": "v"}]})
+    yield _records(f"POST {topic}/records", f"write {TOPIC}", "key=k", b"v")
+    yield _records(f"GET {topic}/records", f"read {TOPIC}", "from=earliest&limit=1")
+
+
 def _page(key, *given, **options):
     return route(key.replace(" ", " /console/api"), *given, where="root", **options)
 
@@ -268,6 +290,7 @@ def route_probes():
         *_of_erasures(),
         *_of_runners(),
         *_of_the_registry(),
+        *_of_records(),
         *_of_the_consoles_topics(),
         *_of_the_consoles_other_pages(),
     ]

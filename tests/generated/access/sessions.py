@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import http.client
 import json
+import re
 import ssl
 from base64 import b64encode
 from dataclasses import dataclass
@@ -112,7 +113,7 @@ class Session:
         if path.startswith("/console/"):
             return self._ask_console(method, path, body)
         if self.secret.selects_namespace and "/v1/tenants/" not in path:
-            path = path.replace("/v1/", f"/v1/tenants/{TENANT}/namespaces/prod/", 1)
+            path = re.sub("/(v1|rest)/", rf"/\1/tenants/{TENANT}/namespaces/prod/", path, count=1)
         return self.send(method, path, body, self.secret.headers | (headers or {}))
 
     def must(self, method, path, body=None):

@@ -30,7 +30,7 @@ WITH_SCHEMAS = (AVRO, PROTOBUF, JSON)
 FORMATS = (*WITH_SCHEMAS, PLAIN)
 MASKED_READERS = ("analyst", "importer")
 EXPECTED = {
-    *(f"{writer} wrote {kind}" for writer in ("Confluent", "the SDK") for kind in FORMATS),
+    *(f"{writer} wrote {kind}" for writer in ("Confluent", "the SDK", "HTTP") for kind in FORMATS),
     *(f"{reader} got masked {kind}" for reader in MASKED_READERS for kind in FORMATS),
     *(f"{kind} was masked on write" for kind in FORMATS),
     *(f"{kind} was decoded by the registry" for kind in WITH_SCHEMAS),
@@ -264,7 +264,7 @@ class CanaryHistory(Scenario):
         topic.rules[rule.kind] = rule
         self._apply_rules(topic)
         if rule.kind == "write":
-            self._write(self._any_record(topic), "Confluent", self.site.write_with_confluent)
+            self._write_serialized(self._any_record(topic))
 
     def _path_of(self, field):
         is_dotted = field.names[0] in CONTACT_FIELDS and self.chance(0.3)
@@ -303,8 +303,15 @@ class CanaryHistory(Scenario):
 
     @step(4)
     def write_with_confluent(self):
+        """Its producer sends what its serializers have made, or else HTTP does."""
         for topic in self.topics:
-            self._write(self._any_record(topic), "Confluent", self.site.write_with_confluent)
+            self._write_serialized(self._any_record(topic))
+
+    def _write_serialized(self, record):
+        if self.chance(0.4):
+            self._write(record, "HTTP", self.site.write_over_http)
+        else:
+            self._write(record, "Confluent", self.site.write_with_confluent)
 
     @step(4)
     def write_with_sdk(self):
@@ -322,7 +329,9 @@ class CanaryHistory(Scenario):
         topic = record.version.subject.topic
         named = f" as {record.named}" if record.named is not record.version else ""
         sealed = ", sealed" if record.sealed else ""
-        self.note(f"{record.canaries[KEY]} by {record.version}{named}{', GUID' * record.by_guid}{sealed}")
+        self.note(
+            f"{record.canaries[KEY]} by {record.version}{named}{', GUID' * record.by_guid}{sealed}, {writer}"
+        )
         offset, mask = write(record), topic.rules.get("write")
         self._changed.append(topic)
         if offset is None:
@@ -353,6 +362,7 @@ class CanaryHistory(Scenario):
         mask = None if reader == "owner" else topic.rules.get("read")
         batches, fetched = self.site.fetch(reader, topic.name)
         assert fetched.keys() <= topic.records.keys(), f"{topic.name} has a record that was not acknowledged"
+        self._check_http(reader, topic, fetched)
         hidden = {at: each.erased | model.must_hide(mask, each) for at, each in topic.records.items()}
         unreadable = {at: hidden[at] | each.sealed for at, each in topic.records.items()}
         self._check_secrecy(reader, topic, batches, unreadable)
@@ -384,6 +394,11 @@ class CanaryHistory(Scenario):
         for name, canary in record.canaries.items():
             if name not in excused and seen.get(name) != canary:
                 raise Loss(f"the {reader} gets {seen.get(name)!r} for {canary}, which no rule names")
+
+    def _check_http(self, reader, topic, fetched):
+        """A reader gets the same over HTTP, so all other checks hold there too."""
+        expected = [(0, *each[:4], list(each.headers)) for each in fetched.values()]
+        assert self.site.read_over_http(reader, topic.name) == expected, f"the {reader} reads {topic.name}"
 
     def _count(self, reader, record, hidden):
         kind = record.version.subject.topic.format

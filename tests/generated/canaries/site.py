@@ -18,6 +18,7 @@ from tests.conformance.client import Client, fresh, read_all
 from tests.generated.canaries import schemas
 from tests.generated.canaries.model import AVRO, HEADER, JSON, KEY, PLAIN, PROTOBUF
 from tests.shipped.connection import Account
+from tests.shipped.records_http import RecordsHttp, once_available, records_of
 from tests.shipped.registry import RegistryHttp, confluent_client
 from tests.shipped.tenants import make_tenant
 from tests.shipped.waiting import until
@@ -49,14 +50,14 @@ class Site(ExitStack):
         password = self.admin.api.post("/v1/users", {"name": "analyst"})["password"]
         self.admin.create_role("analyst", {"topic:*": ["consume"]})
         self.admin.api.post("/v1/roles/analyst/members", {"members": ["user:analyst"]})
-        accounts = {
+        self._accounts = {
             "owner": self.account,
             "analyst": Account(f"analyst@{tenant.name}/prod", password),
             "importer": tenant.account("partner"),
         }
         self.readers = {
             name: self.enter_context(Client(self.broker.connection(account=account)))
-            for name, account in accounts.items()
+            for name, account in self._accounts.items()
         }
         self.registry = self.enter_context(RegistryHttp(self.broker, self.account))
         self.producer = self.enter_context(confluent_kafka.Producer(tenant.connection().librdkafka()))
@@ -94,16 +95,29 @@ class Site(ExitStack):
     def write_with_confluent(self, record):
         """Returns the offset, or None if a rule has refused the record."""
         topic, reports = record.version.subject.topic.name, []
-        headers = [(OWN_HEADER, record.canaries[HEADER].encode())]
-        value = self._serialize(record, SerializationContext(topic, MessageField.VALUE, headers))
-        if record.sealed:
-            value, headers = self.payloads.seal(topic, value, headers)
+        value, headers = self._value_and_headers(topic, record)
         key = record.canaries[KEY]
         self.producer.produce(topic, value, key, headers=headers, on_delivery=lambda *at: reports.append(at))
         assert self.producer.flush(120) == 0
         [(error, message)] = reports
         assert error is None or error.code() == confluent_kafka.KafkaError.INVALID_RECORD, error
         return None if error else message.offset()
+
+    def write_over_http(self, record):
+        """Returns the offset, or None if a rule has refused the record."""
+        topic, key = record.version.subject.topic.name, record.canaries[KEY].encode()
+        value, headers = self._value_and_headers(topic, record)
+        with RecordsHttp(self.broker, self.account) as http:
+            answer = once_available(lambda: http.post_batch(topic, key, value, headers))
+        if answer.status == 200:
+            return answer.json["offsets"][0]["offset"]
+        assert answer.json["error_code"] == 42206, answer.text
+        return None
+
+    def _value_and_headers(self, topic, record):
+        headers = [(OWN_HEADER, record.canaries[HEADER].encode())]
+        value = self._serialize(record, SerializationContext(topic, MessageField.VALUE, headers))
+        return self.payloads.seal(topic, value, headers) if record.sealed else (value, headers)
 
     def _serialize(self, record, context):
         version, subject, value = record.version, record.version.subject, schemas.value_of(record)
@@ -155,6 +169,10 @@ class Site(ExitStack):
             batches += fetched
             if offset == answer.high_watermark:
                 return batches, {record.offset: record for record in read_all(batches)}
+
+    def read_over_http(self, reader, topic):
+        with RecordsHttp(self.broker, self._accounts[reader]) as http:
+            return [record for page in http.pages(topic) for record in records_of(page)]
 
     def decoder(self, version):
         """A function that decodes values by their ids, for a consumer that names no context."""

@@ -40,12 +40,14 @@ from tests.features.tenants.changes.things import (
 )
 from tests.features.tenants.changes.ways import PROD, aimed_at, expected_report, is_refused
 from tests.features.tenants.isolation.modules import module
+from tests.features.tenants.isolation.routes import REST
 from tests.features.tenants.isolation.world import PASSWORD, PLAIN
 from tests.shipped.broker import ADMIN, NO_RETENTION_CHECK, ShippedBroker
 from tests.shipped.client_certificates import ClientAuthority
 from tests.shipped.connection import Account, Connection
 from tests.shipped.issuer import AUDIENCE, ScriptedIssuer
 from tests.shipped.ports import free_port
+from tests.shipped.records_http import media_type
 from tests.shipped.tenants import make_tenant
 from tests.shipped.waiting import until
 
@@ -289,7 +291,10 @@ class Stage:
 
     def _send(self, key, way, words):
         change, (method, path) = CHANGES[key], key.split()
-        if way.options and not path.startswith("/v1/tenants"):
+        carries_records = path.startswith(REST)
+        if carries_records:
+            path = REST + way.options.removeprefix("/v1") + path.removeprefix(REST)
+        elif way.options and not path.startswith("/v1/tenants"):
             path = way.options + path.removeprefix("/v1")
         values = {"tenant": words["tenant"]} | _filled(change.path, words)
         url = re.sub(r"\{(\w+)\}", lambda found: quote(values.get(found[1], NAME), safe=""), path)
@@ -297,6 +302,8 @@ class Stage:
         web = self.logins[way.login].web
         if isinstance(body, bytes):
             web = replace(web, headers={"Content-Type": "application/octet-stream"})
+        elif carries_records:
+            web, body = replace(web, headers={"Content-Type": media_type("json")}), json.dumps(body).encode()
         answer = web.ask(method, url, body)
         assert answer.status < 500, answer.text
         return Result(answer.status < 300, f"{answer.status} {answer.text.decode()}")

@@ -293,6 +293,8 @@ ROUTES = {
     f"POST {_OF_TENANT}/resume": Change("suspended tenant", "tenant", path={"tenant": "{name}-off"}),
     f"POST {_OF_TENANT}/recover-admin": Change("tenant", _USER, {"admin": "{name}"}, path=_ITSELF),
     f"DELETE {_OF_TENANT}": Change("tenant", _TENANT, path=_ITSELF),
+    "POST /rest/topics/{topic}": Change("topic", "records", {"records": [{"value": "value"}]}),
+    "POST /rest/topics/{topic}/records": Change("topic", "records", b"value"),
 }
 
 CHANGES = COMMANDS | ROUTES

@@ -6,6 +6,8 @@ import re
 from dataclasses import dataclass, field
 from uuid import UUID, uuid4
 
+from rivven.features.rest.cursor import Cursor, Position, encode_cursor
+
 SHARED = "orders"
 """Both parties have things of this name."""
 GUESSED = "payroll"
@@ -34,6 +36,11 @@ class Ids:
     token: str = "0" * 16
     secret: bytes = bytes(32)
     revocation: str = "0" * 16
+
+    @property
+    def cursor(self):
+        """The start of the topic, for a read over HTTP."""
+        return encode_cursor(Cursor(self.topic, None, {0: Position(0)}))
 
 
 @dataclass(frozen=True)

@@ -123,6 +123,7 @@ NO_GUARDS = {
     "if call.owns(stored := call.stored_topic(": "It gives an import no `key_form`, which is opaque anyway.",
     "if call.owns(self._stored):": "It tells a cache that it is an import. Its fetch is masked either way.",
     "not context.names.owns(stored)": "It tells a bridge that it reads an import, which it may not copy.",
+    "if names.owns(stored.name):": "It picks the masks that a read compares. Its fetch is masked either way.",
     "not names.owns(name)": "It tells a topic handle that it reads an import.",
     "if context.names.owns(stored):": "It tells a queue that an import is masked, as its fetch is anyway.",
     "if self._context.names.owns(stored):": "It picks the topics whose masks and regions withhold schemas.",

@@ -20,6 +20,7 @@ from tests.features.tenants.isolation import kafka, routes
 from tests.features.tenants.isolation.aims import Aim, Ids
 from tests.features.tenants.isolation.modules import VENDOR_PEM, module
 from tests.shipped.pki import https_context
+from tests.shipped.records_http import media_type
 from tests.shipped.waiting import until
 
 _LIVE_GROUPS = (K.CONSUMER_GROUP_HEARTBEAT, K.SHARE_GROUP_HEARTBEAT, K.STREAMS_GROUP_HEARTBEAT)
@@ -89,7 +90,7 @@ class Party:
         content, kind = body, "application/x-www-form-urlencoded"
         if not isinstance(body, bytes):
             content = None if method == "GET" else json.dumps(body or {}, default=bytes.decode)
-            kind = "application/json"
+            kind = media_type("json") if url.startswith(routes.REST) else "application/json"
         for last in (False, True):
             try:
                 self._http.request(method, url, content, {"Content-Type": kind, **headers})
@@ -238,6 +239,8 @@ class Party:
         return seen
 
     def _looks_at(self, route):
+        if route.carries_records:
+            return route.reads
         if route.shows_a_trail:
             return False
         if not route.reads or route.prefix or route.operators or not route.row.path.startswith("/v1"):

@@ -1,4 +1,4 @@
-"""Every route of the Admin API and the console, and what the test of isolation sends to it.
+"""Every route, and what the test of isolation sends to it.
 
 A route is listed once, without the mounts under `/v1/tenants`. In a value, `{name}` is the name that a
 request is aimed at, `{ids}` are the `Ids` that go with it, and `{realm}` says where it is aimed.
@@ -60,6 +60,7 @@ LEFT_OUT = {
     ),
     *("listener", "mechanism", "owner", "pattern", "reason", "remove_groups", "scope", "since", "text"),
     *("creator", "token_id", "retention_ms"),
+    *("from", "offset", "wait"),
 }
 """Optional fields that name nothing outside the realm that answers."""
 
@@ -265,6 +266,9 @@ CASES = {
     "GET /v1/imports": {},
     "POST /v1/imports": {"source": "{other}/{other_namespace}/{name}-changelog", "alias": "{name}-too"},
     "DELETE /v1/imports/{alias}": {"alias": "{name}-imported"},
+    "POST /rest/topics/{topic}": {"records": [{"key": "key", "value": "{name}"}], "partitioner": "crc32"},
+    "POST /rest/topics/{topic}/records": {"key": "key", "partitioner": "crc32"},
+    "GET /rest/topics/{topic}/records": {"cursor": "{ids.cursor}", "partition": 0, "limit": 100},
     "GET /console/api/me": {},
     "GET /console/api/token-owners": {},
     "GET /console/api/topics": {"sort": "messages"},

@@ -1,4 +1,4 @@
-"""HTTP requests that are generated from the catalogues of the Admin API and the console."""
+"""HTTP requests that are generated from the catalogues of all routes."""
 
 from __future__ import annotations
 
@@ -10,6 +10,8 @@ from urllib.parse import quote, urlencode
 
 from rivven.api.permissions import Reach
 from rivven.app.routes import all_console_routes, all_routes
+from rivven.features.rest.cursor import decode_cursor
+from rivven.features.rest.routes import ROUTES as RECORD_ROUTES
 from rivven.http.admin.openapi_route import OpenApiDocument
 from rivven.http.admin.routes import Route
 from rivven_shared.wasm_signatures import split
@@ -25,6 +27,7 @@ from tests.features.tenants.isolation.route_cases import (
 )
 
 CONSOLE = "/console/api"
+REST = "/rest"
 _NO_IDS = Ids()
 _MOUNT = re.compile(r"/v1/tenants/\{tenant\}(/namespaces/\{namespace\})?(?=/)")
 
@@ -37,6 +40,12 @@ class Listed:
     prefix: str
     key: str
     """What `route_cases` calls it."""
+    query: tuple[str, ...] = ()
+    """The names in the query of a route for records, whose row has no models."""
+
+    @property
+    def carries_records(self):
+        return self.row.path.startswith(f"{REST}/")
 
     @property
     def operators(self):
@@ -58,18 +67,17 @@ class Listed:
     def paths(self):
         """The route's own path, and all mounts that it could have, whether the broker serves them or not."""
         path = self.row.path
-        if self.prefix or self.operators or not path.startswith("/v1/") or "{tenant}" in path:
+        root = REST if self.carries_records else "/v1"
+        if self.prefix or self.operators or not path.startswith(f"{root}/") or "{tenant}" in path:
             return [self.prefix + path]
-        tenant = "/v1/tenants/{tenant}"
-        return [
-            mount + path.removeprefix("/v1") for mount in ("/v1", tenant, tenant + "/namespaces/{namespace}")
-        ]
+        mounts = ("", "/tenants/{tenant}", "/tenants/{tenant}/namespaces/{namespace}")
+        return [root + mount + path.removeprefix(root) for mount in mounts]
 
     def fields(self):
         """The names of the parameters and of all fields in the query and the body that can hold a text."""
         models = [model for model in (self.row.query, self.row.request) if model]
         texts = [name for model in models for name in _texts(model)]
-        return [*self.row.parameters, *texts]
+        return [*self.row.parameters, *texts, *self.query]
 
     def varies_in(self, path, aim):
         """Equal for aims that give the same request, whatever the ids happen to be."""
@@ -100,6 +108,10 @@ class Listed:
         body = urlencode(CASES[self.key]).encode() if self.row.oauth_form else filled(self.row.request)
         if self.row.reads_body:
             body = module(aim.name, 2)
+        if self.carries_records:
+            case = _formatted(CASES[self.key], words)
+            query = "" if aim.null else urlencode({name: case[name] for name in self.query if name in case})
+            body = {"records": case.get("records")}
         return target + (query and f"?{query}"), None if self.reads else body
 
 
@@ -127,6 +139,8 @@ def catalogue():
     for row in all_console_routes(unmounted, _Unused(), _Unused(), 1):
         shared = (row.method, row.path) in paths
         listed.append(Listed(row, CONSOLE, f"{row.method} {'' if shared else CONSOLE}{row.path}"))
+    for row, query in RECORD_ROUTES:
+        listed.append(Listed(row, "", f"{row.method} {row.path}", tuple(query)))
     return listed
 
 
@@ -183,6 +197,8 @@ def comparable(value):
     if isinstance(value, dict):
         if isinstance(used := value.get("used"), dict):
             value = value | {"used": {name: used[name] for name in used if not _MEASURED.search(name)}}
+        if value.keys() == {"records", "cursor"}:  # The cursor has the topic's id.
+            value = value | {"cursor": repr(decode_cursor(value["cursor"])._replace(topic_id=None))}
         if any(each.startswith(_TOLD_TO_THE_OPERATOR) for each in value.get("left_out") or ()):
             value = {key: inner for key, inner in value.items() if key != "left_out"}
         return {key: None if _CHANCE.fullmatch(key) else comparable(inner) for key, inner in value.items()}

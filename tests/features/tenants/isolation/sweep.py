@@ -16,7 +16,7 @@ from tests.features.tenants.isolation.aims import CANARY, GUESSED, SHARED, Aim, 
 from tests.features.tenants.isolation.party import KINDS
 from tests.features.tenants.isolation.route_cases import DELETES_A_NAMESPACE
 
-_IMPORTED = "imported topic"
+_IMPORTED, _INTERNAL = "imported topic", "internal topic"
 _OWNERS_APIS = (
     *(K.PRODUCE, K.CREATE_TOPICS, K.DELETE_TOPICS, K.CREATE_PARTITIONS, K.DELETE_RECORDS),
     *(K.ALTER_CONFIGS, K.INCREMENTAL_ALTER_CONFIGS, K.ADD_PARTITIONS_TO_TXN),
@@ -32,7 +32,7 @@ _SPOILS = {
     "/idp-issuers": "issuer",
     "/sources": "source",
     "/subject": "subject",
-    "/rules|/marks|/search|/erasure|TELEMETRY": "",
+    "/rules|/marks|/search|/erasure|/rest/|TELEMETRY": "",
     "/group|/transaction|/caches|/messages|GROUP|HEARTBEAT|OFFSET|SHARE|TXN|PRODUCE": _IN_USE,
 }
 """The kinds of its sender's own things that an API or route may spoil. Any other may spoil all of them."""
@@ -120,9 +120,13 @@ class Sweep:
             for resource_type in (4, 8, 16):  # A broker, its loggers, and metrics of clients.
                 if self.rank != "operator" or kafka.reads(key):
                     yield Aim(f"resource type {resource_type}", GUESSED, own, resource_type=resource_type)
+        yield from self._topics_of_others()
+
+    def _topics_of_others(self):
+        own = self.keeper.ids[SHARED]
         yield Aim(_IMPORTED, f"{SHARED}-imported", replace(own, topic=self.neighbour.ids[SHARED].topic))
         if self.rank != "operator":
-            yield from (Aim("internal topic", name, own) for name in kafka.INTERNAL_TOPICS)
+            yield from (Aim(_INTERNAL, name, own) for name in kafka.INTERNAL_TOPICS)
 
     def _api(self, key):
         own, theirs = self.keeper.ids[SHARED], self.neighbour.ids
@@ -171,6 +175,9 @@ class Sweep:
         stranger = realm.partition("/")[0] != own.partition("/")[0]
         new = Aim("own, new", f"new-{next(self._numbers)}", self.keeper.ids[SHARED])
         aims = [*self._aims(), new] if route.row.method == "POST" else list(self._aims())
+        if route.carries_records:  # Without a cursor, the name alone decides what is read.
+            aims += self._topics_of_others()
+            aims += [replace(aim, null=True) for aim in aims if route.reads]
         if stranger or route.operators or route.shows_a_trail:  # What would do harm is enough.
             aims = [Aim("foreign name", GUESSED, self.neighbour.ids[GUESSED], null=route.reads)]
         forbidden = (stranger or route.operators) if own else (stranger and not route.manages_tenants)
@@ -185,7 +192,8 @@ class Sweep:
             sent.add(key)
             answer = self.party.fetch(route.row.method, url, body)
             succeeded, content = answer.status < 300, routes.content_of(answer)
-            unsteady = route.shows_a_trail or (not own and route.operators)
+            unsteady = route.shows_a_trail or (not own and route.operators) or aim.label == _INTERNAL
+            writes_for_others = aim.label in (_IMPORTED, _INTERNAL) and not route.reads
             yield Seen(
                 route.key,
                 f"{path} in {realm!r}, {aim.label} {aim.name!r}",
@@ -195,5 +203,6 @@ class Sweep:
                 # The root's trail escapes a name of the root, or it would pass for that of a tenant.
                 repr(content).replace(":@/@", ":@") if unsteady else repr(content),
                 succeeded and not foreign,
-                trespass=forbidden and answer.status not in (401, 403, 404, 405),
+                trespass=(forbidden and answer.status not in (401, 403, 404, 405))
+                or (writes_for_others and succeeded),
             )
