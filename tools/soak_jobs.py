@@ -103,6 +103,7 @@ SERIES = [
     ("simulation/transactions/test_transactions_simulation.py", TRANSACTIONS, 345, 1_000),
     ("simulation/transactions/test_whole_nodes.py", TRANSACTIONS, 100, 500),
     ("properties/test_job_delays.py", "records rivven_client/", 100, 1_000),
+    ("properties/rest/test_records_over_http.py", "features/rest http/relay records", 20, 400),
     ("properties/security/test_delegation.py", "rights cluster", 120, 2_400),
     ("properties/security/test_tls_streams.py", "server tls native/", 2_000, 20_000),
     ("properties/rules/test_avro_against_libraries.py", "rules schemas", 500, 5_000),
