@@ -41,6 +41,8 @@ TRAFFIC = live.Traffic(100, 5_000)
 QUOTA_BYTES = 10_000
 IDLE_SECONDS = 1.5
 MEDIA_TYPE = "application/vnd.kafka.json.v2+json"
+PROBE = "GET /healthz"
+"""It checks no login and stores nothing, so it shows what HTTPS itself costs."""
 
 Event = tuple[str, dict[str, str]]
 """A record's key and value, before they are written as JSON."""
@@ -145,6 +147,8 @@ def processor_time(report: Report, broker: ShippedBroker, user: User, seconds: f
             contents = events_of_requests(count)
             turns["Produce", count] = partial(turn, kafka, list(map(as_produce, contents)), count, 0)
             turns["POST", count] = partial(turn, http, [as_post(user, each) for each in contents], count, 200)
+        probe = posting.http_request("GET", "/healthz", user.token, MEDIA_TYPE, b"")
+        turns[PROBE, 0] = partial(turn, http, [probe], 0, 200)
         costs: dict[tuple[str, int], list[float]] = {name: [] for name in turns}
         for warm_up in turns.values():
             warm_up()
@@ -155,6 +159,8 @@ def processor_time(report: Report, broker: ShippedBroker, user: User, seconds: f
         raise RuntimeError(f"{sent} records were confirmed, and {stored} are stored")
     for (way, count), found in costs.items():
         report.add(GROUP, way, f"processor time, {count} in a request", median(found), "µs")
+    floor = measures.Pair(costs["Produce", 1], costs[PROBE, 0]).ratio()
+    report.add(GROUP, "GET / Produce of 1", "processor time, 0 in a request", floor, "x")
     for posted, produced, target in ((1, 1, "<= 2"), (MANY, MANY, "<= 5"), (MANY, 1, "<= 5")):
         ratio = measures.Pair(costs["Produce", produced], costs["POST", posted]).ratio()
         case = f"processor time, {posted} in a request"
