@@ -3,7 +3,9 @@
 import http.client
 import json
 import random
+import signal
 import threading
+import time
 from collections import Counter
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import replace
@@ -22,8 +24,8 @@ pytestmark = [pytest.mark.cluster, pytest.mark.slow]
 
 SEEDS = seeds(1)
 TOPIC, PARTITIONS = "orders", 3
-WRITERS, READERS = 3, 2
-PAUSE_S = 0.03
+WRITERS, READERS = 6, 2
+PAUSE_S = 0.05
 NO_ANSWER = (OSError, http.client.HTTPException)
 IN_DOUBT = 50303
 """The code of a record that may be stored. Any other error says that it is not."""
@@ -65,18 +67,57 @@ def read_by_kafka(cluster):
 class Load:
     """Writers and readers that ask another node each time, even a dead one. No value is sent twice."""
 
-    def __init__(self, callers, seed):
-        self._callers, self._seed = list(callers.values()), seed
-        self.end_of_writing, self.end_of_reading = threading.Event(), threading.Event()
+    def __init__(self, cluster, seed):
+        self._cluster, self._seed = cluster, seed
+        self._callers = list(new_token(cluster)[1].values())
+        self._end_of_writing, self._end_of_reading = threading.Event(), threading.Event()
         self.stored = []
         """The place that was reported for a value, and the value."""
         self.refused, self.in_doubt = [], []
         self.read = [[] for _ in range(READERS)]
 
-    def keep_writing(self, writer):
+    def __enter__(self):
+        self._threads = ThreadPoolExecutor(WRITERS + READERS)
+        self._writers = [self._threads.submit(self._keep_writing, number) for number in range(WRITERS)]
+        self._readers = [self._threads.submit(self._keep_reading, number) for number in range(READERS)]
+        return self
+
+    def __exit__(self, *_):
+        self._end_of_writing.set()
+        self._end_of_reading.set()
+        self._threads.shutdown()
+        self._raise_failure()
+
+    def _raise_failure(self):
+        for thread in (*self._writers, *self._readers):
+            if thread.done():
+                thread.result()
+
+    def wait_for(self, condition, what):
+        def holds():
+            self._raise_failure()
+            return condition()
+
+        self._cluster.until(holds, what)
+
+    def wait_for_writes(self):
+        """Waits until some more records are stored, and then one in every partition."""
+        earlier = len(self.stored) + 30
+        self.wait_for(lambda: len({place[0] for place, _ in self.stored[earlier:]}) == PARTITIONS, "writes")
+
+    def stop_writing(self):
+        self._end_of_writing.set()
+        self.wait_for(lambda: all(writer.done() for writer in self._writers), "the last answers")
+
+    def wait_for_readers(self, log):
+        """A reader that has skipped a record also reaches the ends, and `check` then names the record."""
+        ends = set(dict(log.keys()).items())
+        self.wait_for(lambda: all(ends <= dict(rows[:]).keys() for rows in self.read), "the readers")
+
+    def _keep_writing(self, writer):
         chance = random.Random(f"{self._seed} writer {writer}")
         values = (f"{writer}-{number}" for number in count())
-        while not self.end_of_writing.wait(PAUSE_S):
+        while not self._end_of_writing.wait(PAUSE_S):
             ways = [{}, {"key": str(chance.random())}, {"partition": chance.randrange(PARTITIONS)}]
             records = [{"value": next(values), **chance.choice(ways)} for _ in range(chance.randint(1, 6))]
             self._write(chance.choice(self._callers), records)
@@ -85,6 +126,8 @@ class Load:
         values = [record["value"] for record in records]
         try:
             answer = post(caller, records)
+        except ConnectionRefusedError:
+            return
         except NO_ANSWER:
             self.in_doubt += values
             return
@@ -98,9 +141,9 @@ class Load:
             else:
                 self.refused.append(value)
 
-    def keep_reading(self, reader):
+    def _keep_reading(self, reader):
         chance, cursor = random.Random(f"{self._seed} reader {reader}"), None
-        while not self.end_of_reading.wait(PAUSE_S):
+        while not self._end_of_reading.wait(PAUSE_S):
             query = {"limit": chance.choice([1, 4, 100]), "wait": chance.choice([0, 1])}
             try:
                 answer = read(chance.choice(self._callers), cursor, **query)
@@ -110,12 +153,6 @@ class Load:
             if answer.status == 200:
                 self.read[reader] += rows_of(answer)
                 cursor = answer.json["cursor"]
-
-    def partitions_written_after(self, earlier):
-        return {index for (index, _), _ in self.stored[earlier:]}
-
-    def has_read(self, places):
-        return all(places <= dict(rows[:]).keys() for rows in self.read)
 
     def check(self, log):
         times_stored = Counter(log.values())
@@ -128,53 +165,59 @@ class Load:
             assert sorted(in_time, key=lambda row: row[0][0]) == list(log.items())
 
 
+def kill_amid_writes(cluster, leader, follower):
+    """While a follower is frozen nothing commits, so the leader dies with writes that the third node has."""
+    cluster[follower].signal(signal.SIGSTOP)
+    try:
+        time.sleep(6 * PAUSE_S)
+        cluster[leader].kill()
+    finally:
+        cluster[follower].signal(signal.SIGCONT)
+
+
+def kill_until_failover(cluster, load, leader, follower):
+    kill_amid_writes(cluster, leader, follower)
+    load.wait_for_writes()
+
+
+def kill_and_start_at_once(cluster, _load, leader, follower):
+    kill_amid_writes(cluster, leader, follower)
+
+
+def kill_two_until_refusal(cluster, load, leader, follower):
+    earlier = len(load.refused)
+    cluster[leader].kill()
+    cluster[follower].kill()
+    load.wait_for(lambda: len(load.refused) > earlier, "a refused record")
+
+
+SERIES = {
+    "short": [kill_until_failover],
+    "long": 2 * [kill_until_failover, kill_and_start_at_once, kill_two_until_refusal],
+}
+
+
 @pytest.mark.durability
 @pytest.mark.nightly_variants
-@pytest.mark.parametrize("kills", [1, 6])
+@pytest.mark.parametrize("series", SERIES)
 @pytest.mark.parametrize("seed", SEEDS)
-def test_readers_by_cursor_get_every_stored_record_once_and_in_order_while_nodes_are_killed(
-    tmp_path, seed, kills
-):
+def test_readers_by_cursor_get_each_stored_record_once_and_in_order_despite_kills(tmp_path, seed, series):
     chance = random.Random(seed)
-    cluster = ShippedCluster(tmp_path, cluster={"session_timeout_secs": 2})
-    with cluster, ThreadPoolExecutor(WRITERS + READERS) as threads:
+    with ShippedCluster(tmp_path, cluster={"session_timeout_secs": 2}) as cluster:
         cluster.create_topic(PARTITIONS, factor=3, name=TOPIC)
-        load = Load(new_token(cluster)[1], seed)
-        writers = [threads.submit(load.keep_writing, number) for number in range(WRITERS)]
-        readers = [threads.submit(load.keep_reading, number) for number in range(READERS)]
-
-        def wait_for(condition, what):
-            def holds():
-                for thread in (*writers, *readers):
-                    if thread.done():
-                        thread.result()
-                return condition()
-
-            cluster.until(holds, what)
-
-        def wait_for_writes():
-            earlier = len(load.stored) + chance.randrange(10, 40)
-            wait_for(lambda: len(load.partitions_written_after(earlier)) == PARTITIONS, "stored records")
-
-        try:
-            wait_for_writes()
-            for number in range(kills):
-                victim = cluster.leader(TOPIC, chance.randrange(PARTITIONS))
-                cluster[victim].kill()
-                if number % 2 == 0:  # Otherwise the node is back before it has lost its leaderships.
-                    wait_for_writes()
+        with Load(cluster, seed) as load:
+            load.wait_for_writes()
+            for fault in chance.sample(SERIES[series], len(SERIES[series])):
+                leader = cluster.leader(TOPIC, chance.randrange(PARTITIONS))
+                follower = chance.choice([node for node in cluster.nodes if node != leader])
+                print(fault.__name__, leader, follower)
+                fault(cluster, load, leader, follower)
                 cluster.start()
                 cluster.wait_whole()
-                wait_for_writes()
-            load.end_of_writing.set()
-            wait_for(lambda: all(writer.done() for writer in writers), "the last answers")
+                load.wait_for_writes()
+            load.stop_writing()
             log = read_by_kafka(cluster)
-            wait_for(lambda: load.has_read(log.keys()), "the readers")
-        finally:
-            load.end_of_writing.set()
-            load.end_of_reading.set()
-        for thread in (*writers, *readers):
-            thread.result()
+            load.wait_for_readers(log)
         print(f"{len(load.stored)} stored, {len(load.refused)} refused, {len(load.in_doubt)} in doubt")
         load.check(log)
 
