@@ -65,6 +65,7 @@ nav:
       - use/write-transforms.md
       - use/postgres.md
       - use/caches.md
+      - use/http.md
       - use/client.md
       - use/query.md
       - use/testing.md
@@ -161,6 +162,7 @@ nav:
           - reference/dead-letters.md
           - reference/django.md
           - reference/query.md
+          - reference/http.md
       - Cluster:
           - reference/cluster.md
           - reference/cluster-status.md

@@ -2,6 +2,7 @@
 
 import http.client
 from contextlib import closing
+from dataclasses import replace
 from datetime import timedelta
 from urllib.parse import urlsplit
 
@@ -20,7 +21,11 @@ PROXY, CLIENTS = "127.0.0.1", ("192.0.2.1", "192.0.2.2")
 DIRECT = "127.0.1.7"
 """A source address that is no trusted proxy."""
 
-ROUTES = {"cache": ("PUT", "/v1/caches/carts/ann", 204)}
+ROUTES = {
+    "cache": ("PUT", "/v1/caches/carts/ann", 204),
+    "store": ("POST", "/rest/topics/orders/records", 200),
+    "read": ("GET", "/rest/topics/orders/records", 200),
+}
 
 
 @pytest.fixture(scope="module")
@@ -28,7 +33,7 @@ def broker(tmp_path_factory):
     broker = ShippedBroker(
         tmp_path_factory.mktemp("logins"), settings={"connection.failed.authentication.delay.ms": 0}
     )
-    broker.change(admin={"bind": "127.0.0.1:0", "trusted_proxies": [PROXY]})
+    broker.change(admin={"bind": "127.0.0.1:0", "trusted_proxies": [PROXY]}, rest={"bind": "127.0.0.1:0"})
     with broker.unharmed():
         with admin_of(broker) as admin:
             admin.create_cache("carts", timedelta(hours=1), partitions=1)
@@ -53,7 +58,8 @@ def connect(broker, source):
 def send(connection, route, token, client=None):
     method, path, status = ROUTES[route]
     forwarded = {"X-Forwarded-For": client} if client else {}
-    connection.request(method, path, b"tea", {"Authorization": f"Bearer {token}", **forwarded})
+    content = None if method == "GET" else b"tea"
+    connection.request(method, path, content, {"Authorization": f"Bearer {token}", **forwarded})
     answer = connection.getresponse()
     body = answer.read()
     assert answer.status == status, body
@@ -86,6 +92,17 @@ def test_proxied_requests_and_new_connections_are_counted_for_each_address(broke
     assert [row["state"] for row in report["tokens"] if token_id in row["name"]] == ["used"]
     found = [logins(trail.events(broker), token_id, address) for address in (*CLIENTS, DIRECT)]
     assert found == [(1, 24), (1, 24), (1, 9)]
+
+
+def test_first_login_on_each_port_is_written(broker):
+    token_id, token = new_token(api_of(broker), "ports")
+    caller = web_of(broker).with_token(token)
+    own_port = replace(caller, url=f"https://{broker.ready['rest']}")
+    for _ in range(2):
+        assert caller.post("/rest/topics/orders/records", b"tea").status == 200
+        assert own_port.post("/topics/orders/records", b"tea").status == 200
+    firsts = trail.wait_for(broker, lambda event: event.get("details") == {"token_id": token_id}, 2)
+    assert [event["listener"] for event in firsts] == ["admin", "rest"]
 
 
 def test_every_failed_login_is_still_written(broker):

@@ -7,9 +7,12 @@ the port, because tests do not own 9092: it comes from the client file the serve
 from __future__ import annotations
 
 import os
+import shutil
 import subprocess
 import sys
 from pathlib import Path
+
+import pytest
 
 from tests.dev.forking import forking_rivven
 from tests.dev.transcript import is_transcript, run_transcript
@@ -42,6 +45,13 @@ class Stranger:
         done = self.tries(script, path=path)
         assert done.returncode == 0, f"{script}\n{done.stdout}{done.stderr}"
         return done.stdout
+
+    def types_with_curl(self, script: str) -> str:
+        """As `types`, for lines that call the Admin API's port with curl."""
+        if shutil.which("curl") is None:
+            pytest.skip("curl is not installed")
+        port = str(self.broker.ready["admin"]).rpartition(":")[2]
+        return self.types(script.replace("localhost:9094", f"localhost:{port}"))
 
     def tries(self, script: str, *, path: Path | None = None) -> subprocess.CompletedProcess[str]:
         """As `types`, whatever comes of it."""

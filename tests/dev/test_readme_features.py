@@ -24,6 +24,7 @@ TESTS = {
         f"{TOUR}new_consumer_protocol_and_share_groups_deliver_records{ALL_ON}",
     ],
     "Work queue": [f"{TOUR}failed_job_is_dead_lettered_and_redriven{ALL_ON}"],
+    "Records over HTTP": [f"{TOUR}http_stores_and_reads_a_record_and_denies_a_stranger{ALL_ON}"],
     "SQL over topics": [f"{TOUR}masks_apply_to_consumers_and_queries{ALL_ON}"],
     "Clusters": [
         "tests/cluster/test_clients.py::test_librdkafka_loses_and_doubles_nothing_when_a_leader_is_killed"

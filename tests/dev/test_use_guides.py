@@ -8,6 +8,7 @@ from contextlib import contextmanager
 import pytest
 import yaml
 
+from rivven.config.admin import RestConfig
 from tests.client.other_project import WITHOUT_OUR_PLUGINS
 from tests.connect.postgres import Postgres
 from tests.dev.guide import USE, follow_guide
@@ -75,6 +76,20 @@ def test_work_queue_guide_leads_to_a_dead_letter_that_the_next_guide_sends_back(
     [counts] = read_section("work-queue.md", "Watch the queue")
     wait_until_shown(stranger, counts)
     follow_guide(stranger, "dead-letters.md")
+
+
+@pytest.mark.slow
+def test_http_guide_stores_records_and_reads_them_by_cursor(stranger):
+    """In one shell, because the later blocks use the variables of the first."""
+    sections = ("Store a record", "Send batches", "Read by cursor")
+    steps = [block for heading in sections for block in read_section("http.md", heading)]
+    assert len(steps) == (USE / "http.md").read_text().count("```console")
+    assert "team" in stranger.types_with_curl("".join(steps))
+
+
+def test_http_guide_shows_a_valid_configuration():
+    [block] = read_section("http.md", "Serve other hosts")
+    assert "records.example.com" in RestConfig.model_validate(yaml.safe_load(block)["rest"]).own_names
 
 
 @pytest.mark.nightly
