@@ -152,6 +152,7 @@ def test_second_dev_server_start_keeps_data_and_credentials_and_prints_no_passwo
     assert "First start" not in dev.printed()
     assert f"on {after['bootstrap.servers']}" in dev.printed()
     assert "its login is in data/dev/client.properties" in dev.printed()
+    assert "/rest/topics/TOPIC/records" in dev.printed()
     assert (dev.directory / "data/dev/server.crt").read_bytes() == certificate
     assert "kept" in topics(after)
     assert first_value(after, "kept") == b"still here"
