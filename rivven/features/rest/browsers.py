@@ -25,7 +25,7 @@ PREFLIGHT_HEADERS = (
     ("access-control-max-age", "600"),
 )
 
-_NOT_FOREIGN = ([], ["same-origin"], ["none"])
+_NOT_FOREIGN: tuple[list[str], ...] = ([], ["same-origin"], ["none"])
 """`Sec-Fetch-Site` of a program, of the port's own page, and of an address that the user has typed."""
 
 
