@@ -29,6 +29,7 @@ from rivven.api.throttling import MeteredProduce, ProduceQuotas, Throttling
 from rivven.cluster.partition import Partition
 from rivven.cluster.partition_waiters import RequestWait
 from rivven.cluster.replicas import Replicas
+from rivven.config.topic_settings import TopicConfig
 from rivven.errors import (
     ErrorCode,
     InvalidRecord,
@@ -177,6 +178,17 @@ class TopicHandles:
                 del kept[next(iter(kept))]
             kept[name] = handle
         return handle
+
+    async def check_ahead(self, config: TopicConfig, batch: bytes, now_ms: int, *, compressed: bool) -> None:
+        """Raises what a leader would for the records of a batch that this node has built, apart from data
+        rules. `compressed` also tries its size in the topic's codec.
+
+        Any node may ask. It admits nothing: the leader still calls `TopicHandle.check`.
+        """
+        header, rules = parse_header(batch), rules_for(config, self.limits, now_ms)
+        codec = target_codec(header, config) if compressed else None
+        if codec is not None or check_inline(memoryview(batch), header, rules, self.room) is None:
+            await self.workers.run("open_and_validate", batch, tuple(rules), codec, config.max_message_bytes)
 
     def check_masks(self, context: RequestContext, partition: Partition) -> None:
         """Raises RivvenError if the records that a request has read lack a mask that applies by now.

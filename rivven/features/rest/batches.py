@@ -1,7 +1,6 @@
-"""Turns a posted body into record batches that their leaders will accept. Pure.
+"""Turns a posted body into record batches for its partitions. Pure.
 
-A leader refuses one batch at a time, when others of the same request may be stored already. So its checks
-run here first, on all batches. The jobs take and return plain values, because a large body goes to a worker.
+The jobs take and return plain values, because a large body goes to a worker process.
 """
 
 from __future__ import annotations
@@ -10,7 +9,7 @@ from collections.abc import Iterator, Sequence
 from functools import lru_cache
 from typing import Any, NamedTuple
 
-from rivven.errors import ErrorCode, InvalidRecord, RivvenError
+from rivven.errors import ErrorCode, RivvenError
 from rivven.features.rest.envelope import NO_HEADERS, Posted, read_envelope
 from rivven.records.batch import (
     HEADER_BYTES,
@@ -26,7 +25,6 @@ from rivven.records.batch import (
 )
 from rivven.records.key_placement import PARTITIONERS
 from rivven.records.record import write_varint
-from rivven.records.validation import BatchTooLarge, open_and_validate
 
 PLAIN = "plain"
 """The format of a body that is itself the value of one record."""
@@ -47,10 +45,6 @@ class Target(NamedTuple):
     now_ms: int
     bytes_max: int
     """The topic's `max.message.bytes`."""
-    codec: int | None
-    """The codec in which the leader stores batches, or None if it keeps them as they are."""
-    rules: tuple[Any, ...]
-    """The members of `RecordRules`."""
 
     @property
     def fill_bytes(self) -> int:
@@ -77,11 +71,12 @@ def posted_batches(
     if embedded != PLAIN:
         records = read_envelope(body, embedded)
     placed, has_keyless = _place(records, target)
-    batches = [
-        (partition, some, _check(batch, some, target))
-        for partition, positions in placed.items()
-        for some, batch in _fill_batches(records, positions, target)
-    ]
+    batches = []
+    for partition, positions in placed.items():
+        for some, batch in _fill_batches(records, positions, target):
+            if len(batch) > target.bytes_max:
+                raise too_large(some[0], target)
+            batches.append((partition, some, batch))
     return batches, has_keyless
 
 
@@ -166,24 +161,9 @@ def _assemble(body: bytearray, times: list[int]) -> bytes:
     return bytes(assemble_batch(header, body))
 
 
-def _check(batch: bytes, positions: list[int], target: Target) -> bytes:
-    """Returns the batch, or raises what its leader would, for the record's position in the request."""
-    codec = target.codec if len(batch) > target.fill_bytes else None
-    try:
-        if len(batch) > target.bytes_max:
-            raise BatchTooLarge
-        open_and_validate(batch, target.rules, codec, target.bytes_max)
-    except BatchTooLarge:
-        raise too_large(positions[0], target) from None
-    except InvalidRecord as error:
-        index, reason = error.record_errors[0]
-        raise InvalidRecord(f"records[{positions[index]}]: {reason}") from None
-    return batch
-
-
-def too_large(position: int, target: Target) -> BatchTooLarge:
+def too_large(position: int, target: Target) -> RivvenError:
     reason = f"as it would be stored, the record exceeds the topic's max.message.bytes, {target.bytes_max}"
-    return BatchTooLarge(f"records[{position}]: {reason}")
+    return RivvenError(f"records[{position}]: {reason}", ErrorCode.MESSAGE_TOO_LARGE)
 
 
 @lru_cache(maxsize=4096)

@@ -17,17 +17,16 @@ from msgspec.structs import replace
 
 from rivven.api.feature_hooks import TopicDataRules
 from rivven.cluster.metadata.topic_state import Topic
+from rivven.config.topic_settings import TopicConfig
 from rivven.core.time_slices import current_time_slice
-from rivven.errors import ErrorCode, RivvenError
+from rivven.errors import ErrorCode, InvalidRecord, RivvenError
 from rivven.features.rest.batches import PLAIN, Batch, Target, is_quick, posted_batches, too_large
 from rivven.features.rest.errors import BAD_PAYLOAD, DENIED, NO_SUCH_PARTITION, UNAVAILABLE, refusal
 from rivven.features.rest.offsets import failure_of, offsets_answer
 from rivven.features.rest.request import Answer, RestRequest
 from rivven.http.admin.problem_details import Problem
 from rivven.http.relay.produce import Produced, produce
-from rivven.records.compression import CODECS
 from rivven.records.key_placement import DEFAULT_PARTITIONER, PARTITIONERS
-from rivven.records.validation import rules_for
 
 SENDING_SECONDS_MAX = 60.0
 """No round begins later, so that the answer comes before the connection's own time limit.
@@ -65,7 +64,8 @@ async def _store(request: RestRequest, embedded: str, key: bytes | None) -> Answ
     if topic.internal:
         raise refusal(DENIED, "clients cannot write to internal topics")
 
-    target = _target(request, topic)
+    config = s.metadata.topic_config(topic)
+    target = _target(request, topic, config)
     job = request.body, embedded, key, tuple(target)
     try:
         if is_quick(request.body, embedded):
@@ -79,6 +79,7 @@ async def _store(request: RestRequest, embedded: str, key: bytes | None) -> Answ
     if has_keyless:
         request.topics.rotate(topic, target.keyless_partition)
 
+    await _try_settings(request, config, batches, target)
     records = sum(len(positions) for _, positions, _ in batches)
     # The leader's own verdict on a single record comes in time.
     if records > 1 and (rules := s.handles.rules_of(stored)) is not None and rules.on_write:
@@ -86,21 +87,38 @@ async def _store(request: RestRequest, embedded: str, key: bytes | None) -> Answ
     return await _send_in_rounds(request, replace(topic, name=request.topic), batches)
 
 
-def _target(request: RestRequest, topic: Topic) -> Target:
-    s = request.services
+def _target(request: RestRequest, topic: Topic, config: TopicConfig) -> Target:
     partitioner = request.query.get("partitioner", DEFAULT_PARTITIONER.encode()).decode("latin-1")
     if partitioner not in PARTITIONERS:
         raise refusal(BAD_PAYLOAD, f"query.partitioner: must be {' or '.join(PARTITIONERS)}")
-    config, now_ms = s.metadata.topic_config(topic), s.clock.now_ms()
     return Target(
         partitions=topic.partitions,
         partitioner=partitioner,
         keyless_partition=request.topics.keyless_partition(topic),
-        now_ms=now_ms,
+        now_ms=request.services.clock.now_ms(),
         bytes_max=config.max_message_bytes,
-        codec=CODECS.get(config.compression_type),
-        rules=tuple(rules_for(config, s.handles.limits, now_ms)),
     )
+
+
+async def _try_settings(
+    request: RestRequest, config: TopicConfig, batches: list[Batch], target: Target
+) -> None:
+    """Refuses the request if the topic's settings or the broker's limits refuse any record."""
+    handles, turn = request.services.handles, current_time_slice()
+    for _, positions, records in batches:
+        if turn.over():
+            await turn.next()
+        try:
+            await handles.check_ahead(
+                config, records, target.now_ms, compressed=len(records) > target.fill_bytes
+            )
+        except InvalidRecord as error:
+            index, reason = error.record_errors[0]
+            raise refusal(BAD_PAYLOAD, f"records[{positions[index]}]: {reason}") from None
+        except RivvenError as error:
+            if error.code is ErrorCode.MESSAGE_TOO_LARGE:
+                raise too_large(positions[0], target) from None
+            raise
 
 
 async def _try_rules(

@@ -4,14 +4,11 @@ from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from dataclasses import dataclass, field
-from typing import TYPE_CHECKING
 
 from rivven.app.services import Services
 from rivven.features.rest.read_pools import ReadPools
+from rivven.features.rest.topics import TopicFinder
 from rivven.http.admin.routes import AdminRequest, Raw
-
-if TYPE_CHECKING:
-    from rivven.features.rest.topics import TopicFinder
 
 MEDIA_TYPE = "application/vnd.kafka.v2+json"
 

@@ -8,8 +8,7 @@ from rivven.cluster.metadata.partition_state import NO_LEADER
 from rivven.cluster.metadata.read_barrier import CatchUp
 from rivven.cluster.metadata.service import MetadataService
 from rivven.cluster.metadata.topic_state import Topic
-from rivven.errors import RivvenError
-from rivven.features.rest.errors import NO_SUCH_TOPIC, UNAVAILABLE, refusal
+from rivven.errors import ErrorCode, RivvenError, UnknownTopicOrPartition
 
 CATCH_UP_SECONDS = 5.0
 
@@ -26,19 +25,20 @@ class TopicFinder:
         self._turns: dict[UUID, int] = {}
 
     async def catch_up(self) -> None:
-        """Waits for all earlier changes of topics. Raises the 503 problem."""
+        """Waits for all earlier changes of topics. Raises RivvenError."""
         try:
             await self._catch_up.wait(CATCH_UP_SECONDS)
         except (RivvenError, TimeoutError):
-            raise refusal(UNAVAILABLE, "this node cannot tell now whether the topic exists") from None
+            reason = "this node cannot tell now whether the topic exists"
+            raise RivvenError(reason, ErrorCode.BROKER_NOT_AVAILABLE) from None
 
     async def find(self, stored: str) -> Topic:
-        """Returns a topic by its stored name. Raises Problem. The caller must have a right on that name."""
+        """Returns a topic by its stored name. The caller must have a right on it. Raises RivvenError."""
         if stored not in self._metadata.image.topics:
             await self.catch_up()  # It may just have been created at another node, and nobody retries a 404.
         topic = self._metadata.image.topics.get(stored)
         if topic is None or topic.kept:
-            raise refusal(NO_SUCH_TOPIC, "there is no such topic, and these routes create none")
+            raise UnknownTopicOrPartition("there is no such topic, and these routes create none")
         return topic
 
     def keyless_partition(self, topic: Topic) -> int:

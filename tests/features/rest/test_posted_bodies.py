@@ -9,21 +9,17 @@ from rivven.errors import ErrorCode, RivvenError
 from rivven.features.rest.batches import PLAIN, Target, halve_batch, is_quick, posted_batches
 from rivven.features.rest.envelope import NESTING_MAX, RECORDS_MAX, read_envelope
 from rivven.records.batch import build_batch, parse_header, read_records
-from rivven.records.compression import CODECS
-from rivven.records.limits import RecordLimits
-from rivven.records.record_checks import RecordRules
-from rivven.records.validation import open_and_validate
 
-TARGET = Target(3, "murmur2", 1, 5_000, 1_000, None, tuple(RecordRules()))
+TARGET = Target(3, "murmur2", 1, 5_000, 1_000)
 
 
 def envelope(*records):
     return b'{"records": [%b]}' % b", ".join(records)
 
 
-def batches_of(records, embedded="text", **changes):
+def batches_of(records):
     body = json.dumps({"records": records}).encode()
-    return posted_batches(body, embedded, None, TARGET._replace(**changes))[0]
+    return posted_batches(body, "text", None, TARGET)[0]
 
 
 def records_of(batch):
@@ -147,31 +143,17 @@ def test_a_record_may_fill_its_batch_to_the_last_byte():
         posted_batches(b"x" * 931, PLAIN, None, TARGET)
 
 
-@pytest.mark.parametrize("codec", ["gzip", "snappy", "lz4", "zstd"])
-def test_a_record_that_compression_makes_too_large_is_refused_beforehand(codec):
-    target = TARGET._replace(codec=CODECS[codec])
-    noise = random.Random(1).randbytes(930)
-    with pytest.raises(RivvenError) as refused:
-        posted_batches(noise, PLAIN, None, target)
-    assert refused.value.code == ErrorCode.MESSAGE_TOO_LARGE
-    [(_, _, batch)], _ = posted_batches(noise[: target.fill_bytes - 70], PLAIN, None, target)
-    assert open_and_validate(batch, target.rules, target.codec, target.bytes_max)
-
-
 @pytest.mark.parametrize(
-    ("record", "rules", "code"),
+    ("record", "code"),
     [
-        ({"value": "v", "partition": 3}, RecordRules(), ErrorCode.UNKNOWN_TOPIC_OR_PARTITION),
-        ({"value": "v" * 1000}, RecordRules(), ErrorCode.MESSAGE_TOO_LARGE),
-        ({"value": "v"}, RecordRules(keyed=True), ErrorCode.INVALID_RECORD),
-        ({"key": "k", "timestamp": 9_001}, RecordRules(newest_ms=9_000), ErrorCode.INVALID_RECORD),
-        ({"key": "long"}, RecordRules(limits=tuple(RecordLimits(3))), ErrorCode.INVALID_RECORD),
+        ({"value": "v", "partition": 3}, ErrorCode.UNKNOWN_TOPIC_OR_PARTITION),
+        ({"value": "v" * 1000}, ErrorCode.MESSAGE_TOO_LARGE),
     ],
 )
-def test_what_a_leader_would_refuse_is_found_by_its_position_in_the_request(record, rules, code):
+def test_a_record_without_a_place_is_named_by_its_position_in_the_request(record, code):
     good = [{"key": f"k{number}", "value": "v"} for number in range(7)]
     with pytest.raises(RivvenError) as refused:
-        batches_of([*good, record, *good], rules=tuple(rules))
+        batches_of([*good, record, *good])
     assert refused.value.code == code and refused.value.message.startswith("records[7]")
 
 

@@ -2,6 +2,7 @@
 
 import base64
 import json
+import random
 from concurrent.futures import ThreadPoolExecutor
 
 import pytest
@@ -155,6 +156,15 @@ def test_one_bad_record_stores_none_of_the_others(door, web, good):
     assert not stored(door, topic, 2)
 
 
+@pytest.mark.parametrize("codec", ["gzip", "snappy", "lz4", "zstd"])
+def test_compression_that_enlarges_batches_fails_none_halfway(door, web, codec):
+    topic, noise = door.topic(**SMALL, **{"compression.type": codec}), random.Random(1).randbytes
+    records = [{"value": base64.b64encode(noise(size)).decode()} for size in (460, 460, 850, 930)]
+    answer = post(web, topic, records, "binary")
+    assert refused(answer, 41301).startswith("records[3]") and "offsets" not in answer.json()
+    assert places(post(web, topic, records[:3], "binary")) == [(0, 0), (0, 1), (0, 2)]
+
+
 def test_other_types_topics_and_partitioners_are_refused(door, web):
     topic = door.topic()
     for embedded in ("avro", "protobuf"):
@@ -271,14 +281,30 @@ TopicHandle.append_all = lambda self, found, wait, first, *rest: self.append(
 """
 
 
-def test_a_partial_failure_tells_the_fate_of_each_record(tmp_path):
-    with ShippedBroker(tmp_path).patch(FAULTS) as broker, (door := Door(broker)).client() as web:
+@pytest.fixture(scope="module")
+def faulty(tmp_path_factory):
+    """A broker with `FAULTS`, and with a limit on keys."""
+    extra = {"validation": {"key": {"max_size": 3}}}
+    with ShippedBroker(tmp_path_factory.mktemp("faulty"), extra=extra).patch(FAULTS) as broker:
+        yield Door(broker)
+
+
+def test_the_limits_of_the_broker_are_tried_beforehand(faulty):
+    topic = faulty.topic(2)
+    records = [{"key": "k", "partition": 0}, {"key": "long", "partition": 1}]
+    with faulty.client() as web:
+        assert refused(post(web, topic, records, "text"), 42206).startswith("records[1]")
+    assert not stored(faulty, topic, 2)
+
+
+def test_a_partial_failure_tells_the_fate_of_each_record(faulty):
+    with faulty.client() as web:
         for fault, code, kept in (("refused", 50302, []), ("unconfirmed", 50303, [(0, 1)])):
-            topic = door.topic(2, **SMALL)
+            topic = faulty.topic(2, **SMALL)
             sent = [(0, "first"), (0, fault), (0, "behind"), (1, "first"), (1, "beside"), (1, "behind")]
             records = [{"partition": at, "value": text.ljust(600)} for at, text in sent]
             answer = post(web, topic, records)
             refused(answer, 50302)
             fates = [(each["offset"], each["error_code"]) for each in answer.json()["offsets"]]
             assert fates == [(0, None), (None, code), (None, 50302), (0, None), (1, None), (None, 50302)]
-            assert sorted(stored(door, topic, 2)) == [(0, 0), *kept, (1, 0), (1, 1)]
+            assert sorted(stored(faulty, topic, 2)) == [(0, 0), *kept, (1, 0), (1, 1)]
