@@ -54,6 +54,9 @@ FETCH_BYTES_PER_RECORD = 4 << 10
 FETCH_BYTES_MIN = 64 << 10
 """A small `limit` fetches less, because a quota counts the batches that the answer has no room for too."""
 
+AFTER_WAIT_SECONDS = 1.0
+"""The time for another round if the longest wait ends in a passing fault."""
+
 
 async def get_records(request: RestRequest) -> Answer:
     call = request.call
@@ -87,7 +90,7 @@ class _Read:
         """Returns the records as JSON, and the cursor behind them."""
         topic = await self._find_topic()
         cursor = await self._first_cursor(topic)
-        deadline = max(self._wait_until, self._now() + PATIENCE_S)
+        deadline = max(self._wait_until + AFTER_WAIT_SECONDS, self._now() + PATIENCE_S)
         has_moved = False
         while True:
             records, after, found = await self._round(topic, cursor, deadline)

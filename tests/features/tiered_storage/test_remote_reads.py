@@ -16,6 +16,8 @@ from tests.conformance.transactional import Transactional
 from tests.conformance.web import web_of
 from tests.console.visitor import Visitor
 from tests.features.data_rules.masks import CARD, mask, ok
+from tests.features.rest.door import Door
+from tests.features.rest.reading import page, pages
 from tests.features.tiered_storage.tiered import EARLIEST, EARLIEST_LOCAL, QUICK, TIERED, consume, segments
 from tests.shipped.broker import ShippedBroker
 
@@ -189,3 +191,11 @@ def test_broker_starts_serves_and_stops_while_its_bucket_is_unresponsive(broker,
     assert len(consume(broker.connection(), topic)[0]) == len(VALUES) + 1
     broker.until(lambda: not faults(broker, "unreachable"))
     assert seaweed.secret not in broker.logged()
+
+
+@pytest.mark.nightly
+def test_a_cursor_over_http_leads_from_the_bucket_to_the_disk(broker, client):
+    topic = tiered(broker, client)
+    with Door(broker).client() as web:
+        assert [each["value"].encode() for some in pages(web, topic, limit=4) for each in some] == VALUES
+        assert page(web, topic, TIMES[2])["records"][0]["offset"] == 2

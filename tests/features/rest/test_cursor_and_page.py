@@ -1,0 +1,121 @@
+"""The pure parts of a read: cursors, and batches that no ordinary client writes."""
+
+import json
+from contextlib import ExitStack
+from uuid import UUID
+
+import pytest
+
+from rivven.core.fair_share import Ledger
+from rivven.features.rest import page
+from rivven.features.rest.cursor import Cursor, Position, decode_cursor, encode_cursor
+from rivven.features.rest.page import NeedsWorker, render_page
+from rivven.features.rest.read_pools import WAITING_READS_MAX, ReadPools
+from rivven.http.admin.problem_details import Problem
+from rivven.records.batch import (
+    HEADER_BYTES,
+    CorruptBatch,
+    assemble_batch,
+    build_batch,
+    gap_batch,
+    parse_header,
+)
+from rivven.records.compression import ZSTD
+from rivven.records.record import Record
+
+TOPIC = UUID(int=7)
+
+
+def batch(*offsets, value=b"v", headers=(), **more):
+    return bytes(build_batch([Record(offset, 5, None, value, headers) for offset in offsets], **more))
+
+
+def with_body(data, change):
+    return bytes(assemble_batch(parse_header(data), change(data[HEADER_BYTES:])))
+
+
+def rendered(data, offset=0, limit=100):
+    records, moved = render_page([(0, offset, data, [])], limit)
+    return json.loads(b"[%b]" % records), moved
+
+
+def test_a_cursor_is_refused_after_any_cut_or_changed_character():
+    cursor = Cursor(TOPIC, None, {0: Position(2**63 - 1, 3), 1: Position(0)}, 1)
+    text = encode_cursor(cursor)
+    assert decode_cursor(text) == cursor
+    assert decode_cursor(encode_cursor(cursor.narrowed(9))) == Cursor(TOPIC, 9, {9: Position(0)})
+    for at, character in enumerate(text):
+        for wrong in text[:at], text[:at] + ("B" if character == "A" else "A") + text[at + 1 :]:
+            with pytest.raises(ValueError, match="incomplete"):
+                decode_cursor(wrong)
+
+
+@pytest.mark.parametrize(
+    ("partition", "positions"),
+    [
+        (None, []),
+        (None, [Position(-1)]),
+        (None, [Position(0, -2)]),
+        (None, [Position(0)] * 257),
+        (0, [Position(0)] * 2),
+        (-2, [Position(0)]),
+    ],
+)
+def test_a_made_up_cursor_must_be_possible(partition, positions):
+    with pytest.raises(ValueError, match="no answer"):
+        decode_cursor(encode_cursor(Cursor(TOPIC, partition, dict(enumerate(positions)))))
+
+
+def test_gaps_are_passed_and_a_position_has_the_epoch_of_the_offset_before_it():
+    data = batch(0, 3, 4, leader_epoch=1) + batch(9, 10, leader_epoch=2) + gap_batch(20, 3)
+    for start, limit, offsets, position in [
+        (1, 1, [3], (4, 1)),
+        (1, 2, [3, 4], (5, 1)),
+        (5, 1, [9], (10, 2)),
+        (10, 5, [10], (21, 3)),
+        (11, 5, [], (21, 3)),
+    ]:
+        records, moved = rendered(data, start, limit)
+        assert ([each["offset"] for each in records], moved) == (offsets, [(0, *position)])
+    assert rendered(b"", 4) == rendered(data, 21) == ([], [])
+
+
+def test_a_record_without_room_keeps_its_place_and_later_partitions_keep_theirs(monkeypatch):
+    monkeypatch.setattr(page, "PAGE_BYTES_MAX", 300)
+    fetched = [(0, 0, batch(0) + batch(1, value=b"x" * 300) + batch(2), []), (1, 0, batch(0), [])]
+    assert render_page(fetched, 100)[1] == [(0, 1, -1)]
+
+
+def test_odd_records_are_shown_or_reported_and_block_nothing(monkeypatch):
+    monkeypatch.setattr(page, "HEADERS_MAX", 2)
+    odd_name = with_body(batch(0, headers=[("?", b"")]), lambda body: body.replace(b"?", b"\xff"))
+    cut = with_body(batch(2, 3, 4, value=b"v" * 20), lambda body: body[:-30])
+    data = odd_name + batch(1, headers=[("h", None)] * 3) + cut + batch(5)
+    (named, crowded, whole, unreadable), moved = rendered(data)
+    assert named["headers"] == [{"key_base64": "/w==", "value": ""}]
+    assert set(crowded) == set(unreadable) == {"partition", "offset", "timestamp", "error"}
+    assert (crowded["offset"], whole["offset"], unreadable["offset"]) == (1, 2, 3)
+    assert "3 to 4" in unreadable["error"]
+    assert [each["offset"] for each in rendered(data, moved[0][1])[0]] == [5]
+
+
+def test_damage_is_not_taken_for_an_odd_record():
+    with pytest.raises(CorruptBatch):
+        rendered(batch(0)[:-2] + b"w\0")
+
+
+def test_batches_that_expand_are_left_to_a_worker():
+    small, large = (batch(0, value=b"x" * size, codec=ZSTD) for size in (600, 100_000))
+    assert render_page([(0, 0, small, [])], 10, 1000)[1]
+    for fetched in [(0, 0, large, [])], [(0, 0, small, []), (1, 0, small, [])]:
+        with pytest.raises(NeedsWorker):
+            render_page(fetched, 10, 1000)
+
+
+def test_one_principal_leaves_waits_for_others():
+    pools = ReadPools(Ledger(), Ledger())
+    with ExitStack() as waits:
+        with pytest.raises(Problem, match="429"):
+            [waits.enter_context(pools.waiting("greedy")) for _ in range(WAITING_READS_MAX)]
+        waits.enter_context(pools.waiting("modest"))
+    assert not pools.waiting_reads.used
