@@ -12,9 +12,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-import functools
 import socket
-import time
 from collections import deque
 from collections.abc import Callable, MutableMapping
 from email.utils import formatdate
@@ -86,11 +84,6 @@ _CLOSE = (b"connection", b"close")
 _log = get_logger("rivven.http")
 
 T = TypeVar("T")
-
-
-@functools.lru_cache(maxsize=1)
-def _http_date(second: int) -> bytes:
-    return formatdate(second, usegmt=True).encode()
 
 
 class HttpConnection:
@@ -260,7 +253,7 @@ class HttpConnection:
     async def _send(self, message: MutableMapping[str, Any]) -> None:
         if message["type"] == "http.response.start":
             status = HTTPStatus(message["status"])
-            headers = [(b"date", _http_date(int(time.time()))), *message.get("headers", ())]
+            headers = [(b"date", formatdate(usegmt=True).encode()), *message.get("headers", ())]
             is_last = self._stopping or (self._is_optional and self.is_crowded(self))
             if is_last and _CLOSE not in headers:  # Otherwise the next request could cross the close.
                 headers.append(_CLOSE)
