@@ -65,7 +65,7 @@ JUDGE_BY_THE_DATE = {
     "pauses between early counts; too early does no harm": "audit.decision_counts",
     "date counts, estimate growth, or repeat a look or a warning; too early does no harm": """
         app.audit.audit_retention audit.flood_guard audit.repeated_change_counts audit.disk_space
-        features.tenants.audit.writer""",
+        audit.login_counts features.tenants.audit.writer""",
     "renews copied offsets by their stored date; too early does no harm": "features.bridges.node_calls",
     "notice that the machine has slept": "audit.trail cluster.membership.heartbeats",
     "roll, rotate or sweep by a stored date; too early does no harm": """

@@ -15,11 +15,12 @@ from urllib.parse import parse_qsl
 
 from rivven.app.services import Services
 from rivven.core.fair_share import Ledger
+from rivven.features.rest.answer import Answer
 from rivven.features.rest.bodies import BODY_BYTES_MAX, CountedBody
 from rivven.features.rest.browsers import PREFLIGHT_HEADERS, check_page, is_from_listed_origin, readable_by
 from rivven.features.rest.errors import BAD_PAYLOAD, error_answer, refusal
 from rivven.features.rest.read_pools import ReadPools
-from rivven.features.rest.request import Answer, RestRequest
+from rivven.features.rest.request import RestRequest
 from rivven.features.rest.routes import ROUTES, RestRoute
 from rivven.features.rest.topics import TopicFinder
 from rivven.http.admin.dispatch import AdminDispatch

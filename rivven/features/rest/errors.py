@@ -10,7 +10,7 @@ from collections.abc import Sequence
 from typing import Any
 
 from rivven.errors import ErrorCode
-from rivven.features.rest.request import Answer
+from rivven.features.rest.answer import Answer
 from rivven.http.admin.problem_details import Problem
 
 NOT_LOGGED_IN = 40101

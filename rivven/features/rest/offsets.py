@@ -13,9 +13,9 @@ from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import replace
 
 from rivven.core.time_slices import current_time_slice
+from rivven.features.rest.answer import Answer
 from rivven.features.rest.batches import Batch
 from rivven.features.rest.errors import IN_DOUBT, UNAVAILABLE, code_of, error_answer, refusal
-from rivven.features.rest.request import Answer
 from rivven.http.admin.problem_details import Problem, from_error
 from rivven.http.relay import leaders
 from rivven.http.relay.debts import InDebt

@@ -20,10 +20,11 @@ from rivven.cluster.metadata.topic_state import Topic
 from rivven.config.topic_settings import TopicConfig
 from rivven.core.time_slices import current_time_slice
 from rivven.errors import ErrorCode, InvalidRecord, RivvenError
+from rivven.features.rest.answer import Answer
 from rivven.features.rest.batches import PLAIN, Batch, Target, is_quick, posted_batches, too_large
 from rivven.features.rest.errors import BAD_PAYLOAD, DENIED, NO_SUCH_PARTITION, UNAVAILABLE, refusal
 from rivven.features.rest.offsets import failure_of, offsets_answer
-from rivven.features.rest.request import Answer, RestRequest
+from rivven.features.rest.request import RestRequest
 from rivven.http.admin.problem_details import Problem
 from rivven.http.relay.produce import Produced, produce
 from rivven.records.key_placement import DEFAULT_PARTITIONER, PARTITIONERS

@@ -26,6 +26,7 @@ from rivven.api.name_authorization import Names
 from rivven.api.offsets import EARLIEST
 from rivven.cluster.metadata.topic_state import Topic
 from rivven.errors import ErrorCode, UnknownTopicOrPartition
+from rivven.features.rest.answer import Answer
 from rivven.features.rest.cursor import PARTITIONS_MAX, Cursor, Position, encode_cursor
 from rivven.features.rest.errors import (
     BAD_PAYLOAD,
@@ -40,7 +41,7 @@ from rivven.features.rest.errors import (
 from rivven.features.rest.page import PAGE_BYTES_MAX, NeedsWorker, Page, PartitionBatches, render_page
 from rivven.features.rest.read_query import ReadQuery, parse_read_query
 from rivven.features.rest.read_start import find_start
-from rivven.features.rest.request import Answer, RestRequest
+from rivven.features.rest.request import RestRequest
 from rivven.http.admin.problem_details import Problem
 from rivven.http.relay.debts import InDebt
 from rivven.http.relay.fetch import Fetched, fetch

@@ -15,14 +15,14 @@ WAITING_READS_MAX = 256
 has gone counts until its wait ends.
 
 Pool (Admin API and console): reads of records with `wait`. Refusal: 429. Share: nine tenths.
-Kept in: features.rest.read_pools.
+Kept in: features.rest.read_pools, features.rest.start.
 """
 
 READ_BYTES_MAX = 256 << 20
 """It has room for the largest record. Batches count until they are decoded, and an answer until it is sent.
 
 Pool (Admin API and console): batches and answers of the reads of records, in bytes. Refusal: 429.
-Share: nine tenths. Kept in: features.rest.read_pools.
+Share: nine tenths. Kept in: features.rest.read_pools, features.rest.start.
 """
 
 

@@ -9,6 +9,7 @@ from functools import partial
 from typing import NamedTuple, TypeVar
 
 from rivven.api.offsets import EARLIEST, LATEST
+from rivven.config.settings import INT_MAX
 from rivven.config.timestamps import parse_timestamp
 from rivven.features.rest.cursor import Cursor, decode_cursor
 from rivven.features.rest.errors import BAD_PAYLOAD, refusal
@@ -28,7 +29,6 @@ Limit (Admin API): `wait` of a read of records, in seconds. Refusal: 422.
 """
 
 _STARTS = ("from", "cursor", "offset")
-_INT32_MAX = 2**31 - 1
 
 
 class ReadQuery(NamedTuple):
@@ -62,7 +62,7 @@ def parse_read_query(query: Mapping[str, bytes], now_ms: int) -> ReadQuery:
         cursor=parsed("cursor", decode_cursor, None),
         offset=parsed("offset", partial(_whole_number, 0, INT64_MAX), None),
         timestamp=parsed("from", partial(_timestamp, now_ms), EARLIEST),
-        partition=parsed("partition", partial(_whole_number, 0, _INT32_MAX), None),
+        partition=parsed("partition", partial(_whole_number, 0, INT_MAX), None),
         limit=parsed("limit", partial(_whole_number, 1, LIMIT_MAX), DEFAULT_LIMIT),
         wait_s=parsed("wait", _seconds, 0.0),
     )

@@ -1,16 +1,14 @@
-"""What a handler of these routes gets, and what it returns."""
+"""What a handler of these routes gets."""
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Mapping
 from dataclasses import dataclass, field
 
 from rivven.app.services import Services
 from rivven.features.rest.read_pools import ReadPools
 from rivven.features.rest.topics import TopicFinder
-from rivven.http.admin.routes import AdminRequest, Raw
-
-MEDIA_TYPE = "application/vnd.kafka.v2+json"
+from rivven.http.admin.routes import AdminRequest
 
 
 @dataclass(slots=True)
@@ -30,11 +28,3 @@ class RestRequest:
     """Checks the login and the right once more, for a handler that has waited. Raises Problem."""
     topics: TopicFinder
     reads: ReadPools
-
-
-@dataclass(frozen=True, slots=True)
-class Answer(Raw):
-    """A response in JSON."""
-
-    media_type: str = MEDIA_TYPE
-    headers: Sequence[tuple[str, str]] = ()

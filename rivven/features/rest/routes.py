@@ -11,7 +11,8 @@ from typing import NamedTuple
 
 from rivven.api.permissions import Permission, Reach
 from rivven.features.rest import produce, read
-from rivven.features.rest.request import MEDIA_TYPE, Answer, RestRequest
+from rivven.features.rest.answer import MEDIA_TYPE, Answer
+from rivven.features.rest.request import RestRequest
 from rivven.http.admin.lazy_mount import REST_ROOT
 from rivven.http.admin.routes import AdminRequest, AnyRoute, Media, Method, Route
 from rivven.types import Operation, ResourceType
