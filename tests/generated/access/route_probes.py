@@ -216,7 +216,9 @@ def _of_records():
     topic = "/rest/topics/{topic}"
     yield _records(f"POST {topic}", f"write {TOPIC}", "", {"records": [{"key": "k", "value": "v"}]})
     yield _records(f"POST {topic}/records", f"write {TOPIC}", "key=k", b"v")
-    yield _records(f"GET {topic}/records", f"read {TOPIC}", "from=earliest&limit=1")
+    yield _records(f"GET {topic}/records", f"read {TOPIC}", "partition=0&offset=0&limit=1")
+    # As for a consumer, finding the start is a ListOffsets.
+    yield _records(f"GET {topic}/records", f"describe {TOPIC} & read {TOPIC}", "from=earliest&limit=1")
 
 
 def _page(key, *given, **options):

@@ -140,10 +140,11 @@ class Walking(Scenario):
 
     @step(5)
     def write_in_transaction(self):
-        if not self.transactions or self.chance(0.2):
-            self.transactions.append(Transaction(Transactional(self.kafka, protocol=2)))
-            assert self.transactions[-1].producer.init() == 0
-        transaction = self.pick(self.transactions)
+        if self.transactions and self.chance(0.8):
+            transaction = self.pick(self.transactions)
+        else:
+            self.transactions.append(transaction := Transaction(Transactional(self.kafka, protocol=2)))
+            assert transaction.producer.init() == 0
         transaction.written += self._write(transaction)
 
     def _end(self, transaction, commit):
