@@ -123,6 +123,7 @@ PURE = (
     "rivven.audit.change_classification",
     "rivven.audit.events",
     "rivven.audit.flood_guard",
+    "rivven.audit.login_counts",
     "rivven.audit.repeated_change_counts",
     "rivven.config.broker_settings",
     "rivven.config.principal_prefixes",
