@@ -27,6 +27,15 @@ def without_traceback(error: _Error) -> _Error:
     return error
 
 
+def copy_to_raise(error: _Error) -> _Error:
+    """Returns a copy of an error that is kept as a value. Raising the original would give it a traceback
+    again, and so make the cycle that `without_traceback` has avoided.
+    """
+    copy = type(error).__new__(type(error), *error.args)  # Subclasses have constructors of their own.
+    copy.__dict__.update(error.__dict__)
+    return copy
+
+
 class DiskFull(StorageFailed):
     """The disk has no room for a write. The disk is sound, and nothing that is stored is in danger."""
 

@@ -25,7 +25,7 @@ from contextlib import nullcontext, suppress
 from rivven.api.name_authorization import Names
 from rivven.api.offsets import EARLIEST
 from rivven.cluster.metadata.topic_state import Topic
-from rivven.errors import ErrorCode, UnknownTopicOrPartition
+from rivven.errors import ErrorCode, UnknownTopicOrPartition, copy_to_raise
 from rivven.features.rest.answer import Answer
 from rivven.features.rest.cursor import PARTITIONS_MAX, Cursor, Position, encode_cursor
 from rivven.features.rest.errors import (
@@ -106,7 +106,7 @@ class _Read:
             if isinstance(failure, InDebt) and has_moved:
                 return b"", cursor  # Or else a long aborted transaction would use up the quota for ever.
             if failure is not None and (self._is_over(deadline) or not is_moving):
-                raise failure
+                raise copy_to_raise(failure)
             if self._is_over(deadline):
                 if not has_moved:
                     raise refusal(UNAVAILABLE, "the leaders have sent no records in time; try again")

@@ -16,7 +16,7 @@ from typing import NamedTuple
 
 from rivven.api.fetch import READ_COMMITTED
 from rivven.cluster.metadata.topic_state import Topic
-from rivven.errors import ErrorCode, OffsetOutOfRange, RivvenError, without_traceback
+from rivven.errors import ErrorCode, OffsetOutOfRange, RivvenError, copy_to_raise, without_traceback
 from rivven.http.relay.debts import InDebt
 from rivven.http.relay.in_process_client import Caller, Kafka, raise_on_error
 from rivven.http.relay.leaders import FIRST_PAUSE_S, PATIENCE_S, Leaders, not_known_yet
@@ -65,7 +65,7 @@ class Fetched(NamedTuple):
     def checked(self) -> Fetched:
         """Returns itself, or raises the error."""
         if self.error is not None:
-            raise self.error
+            raise copy_to_raise(self.error)
         return self
 
 

@@ -22,7 +22,7 @@ from typing import NamedTuple
 from rivven.api.produce import NOT_APPENDED
 from rivven.cluster.metadata.topic_state import Topic
 from rivven.cluster.peer_interfaces import Unreachable
-from rivven.errors import ErrorCode, PartitionDeleted, RivvenError, without_traceback
+from rivven.errors import ErrorCode, PartitionDeleted, RivvenError, copy_to_raise, without_traceback
 from rivven.http.relay.debts import InDebt
 from rivven.http.relay.in_process_client import Caller, Kafka
 from rivven.http.relay.leaders import PATIENCE_S, Leaders, not_known_yet
@@ -66,7 +66,7 @@ class Produced(NamedTuple):
     def stored_offset(self) -> int:
         """Returns the offset, or raises the error."""
         if self.error is not None:
-            raise self.error
+            raise copy_to_raise(self.error)
         return self.offset
 
 

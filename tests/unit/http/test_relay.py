@@ -1,6 +1,7 @@
 """The relay's `produce` and `fetch`, against leaders whose answers a test dictates."""
 
 import asyncio
+import weakref
 from types import SimpleNamespace
 from uuid import uuid4
 
@@ -167,6 +168,22 @@ async def test_throttle_of_an_old_leader_refuses_its_user_under_any_client_id():
     assert await cluster.produce(0, agent="one") == [Produced(0)]
     (outcome,) = await cluster.produce(0, agent="another")
     assert isinstance(outcome.error, InDebt) and len(cluster.requests) == 1
+
+
+@pytest.mark.parametrize("check", [Produced.stored_offset, fetch.Fetched.checked])
+def test_raised_outcome_keeps_nothing_of_its_request_alive(check):
+    def handle(request):
+        kind = Produced if check is Produced.stored_offset else fetch.Fetched
+        check(kind(error=InDebt(DEBT)))
+
+    request = asyncio.Event()
+    alive = weakref.ref(request)
+    try:
+        handle(request)
+    except InDebt as error:
+        assert (error.retry_after_s, str(error)) == (100, InDebt(DEBT).message)
+    del request
+    assert alive() is None
 
 
 async def test_table_of_debts_forgets_the_oldest_beyond_its_bound(monkeypatch):
