@@ -194,13 +194,15 @@ class Throttling:
         self._metrics.throttled(PRODUCE_BYTES, WAIT_MAX_S)
         return _OVERDRAWN_MS
 
-    def debt(self, subject: Subject, topic: str, *, fetches: bool) -> Debt:
+    def debt(self, subject: Subject, topic: str, *, fetches: bool, own_only: bool = False) -> Debt:
         """Returns a caller's longest debt among the quotas that a Produce to the topic, or a Fetch from it,
-        would be charged to.
+        would be charged to. `own_only` leaves out those that are not of its user or its tenant.
         """
         buckets = self._buckets_on_answer(subject, [topic], fetches=fetches)
         if not fetches:
             buckets += self._buckets_on_arrival(subject, [topic])
+        if own_only:
+            buckets = [bucket for bucket in buckets if not bucket.shared_by_users]
         now = self._clock.monotonic()
         debts = [Debt(bucket.debt_s(now), bucket.quota) for bucket in buckets]
         if (meter := self.meter_of(subject)) is not None:

@@ -186,6 +186,7 @@ class RateBucket(NamedTuple):
     """The topic, if the bucket counts the bytes of a single topic."""
     wait_max_s: float = WAIT_MAX_S
     """The longest wait for a request's own usage. For older debt it is `WAIT_MAX_S`."""
+    shared_by_users: bool = False
 
     def use(self, amount: float, now: float, earlier: float = 0) -> float:
         """Take `amount` from the token bucket, and return the seconds for which the client must wait.
@@ -273,7 +274,14 @@ class Quotas:
         if rates.per_topic is not None:
             applicable += [(("topic", topic), rates.per_topic) for topic in topics]
         return [
-            RateBucket(REQUESTS, self._requests, key, rate.per_second, max(rate.burst, 1.0))
+            RateBucket(
+                REQUESTS,
+                self._requests,
+                key,
+                rate.per_second,
+                max(rate.burst, 1.0),
+                shared_by_users=key[0] != "client",
+            )
             for key, rate in applicable
             if rate is not None
         ]
@@ -302,7 +310,9 @@ class Quotas:
         allowance = (key, *limit.allowance)
         wait_max_s = PRODUCE_WAIT_MAX_S if key == PRODUCE_BYTES else WAIT_MAX_S
         burst = limit.rate * BURST_S
-        return RateBucket(quota, self._allowances, allowance, limit.rate, burst, topic, wait_max_s)
+        return RateBucket(
+            quota, self._allowances, allowance, limit.rate, burst, topic, wait_max_s, limit.shared_by_users
+        )
 
     def _limit(self, key: str, user: str, client_id: str) -> Limit | None:
         if key not in self._keys:

@@ -105,9 +105,11 @@ class CacheEntry:
         with _as_problems():
             await self._kafka.require_quota(self._call, self._stored, fetches=False)
             await self._require_unchanged_key(ttl_ms)
-            if former:
-                await self._write(sorted(former), entry_batch(self._key, None, self._call.now_ms, None))
-            await self._write([self._partition], entry_batch(self._key, value, self._call.now_ms, ttl_ms))
+            if former:  # These must not take the caller's turn at a quota, or the value might never get one.
+                tombstone = entry_batch(self._key, None, self._call.now_ms, None)
+                await self._write(sorted(former), tombstone, refuse_in_debt=False)
+            batch = entry_batch(self._key, value, self._call.now_ms, ttl_ms)
+            await self._write([self._partition], batch, refuse_in_debt=True)
 
     def _require_unmasked_key(self) -> None:
         """Raises a 403 if a mask hides the cache's keys from the caller, who could otherwise test guesses."""
@@ -136,9 +138,10 @@ class CacheEntry:
             reason = "a rule on write changes this key or its expiry; a mask on a cache needs `key: clear`"
             raise Problem(409, reason, error=ErrorCode.POLICY_VIOLATION.name)
 
-    async def _write(self, partitions: list[int], batch: bytearray) -> None:
+    async def _write(self, partitions: list[int], batch: bytearray, *, refuse_in_debt: bool) -> None:
         batches = [(partition, batch) for partition in partitions]
-        for produced in await produce(self._kafka, self._call, self._topic, batches, refuse_in_debt=True):
+        outcomes = await produce(self._kafka, self._call, self._topic, batches, refuse_in_debt=refuse_in_debt)
+        for produced in outcomes:
             produced.stored_offset()
 
     async def _read_at_leader(self) -> bytes | None:

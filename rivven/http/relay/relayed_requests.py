@@ -11,11 +11,12 @@ from rivven.api.dispatch import Dispatch
 from rivven.cluster.peer_interfaces import Buffers
 from rivven.cluster.questions import Handling, Question
 from rivven.errors import ErrorCode, InvalidRequest, RivvenError
+from rivven.http.relay.debts import Debts
 from rivven.identity.sessions import Sessions
 from rivven.protocol.api import ApiKey
 from rivven.protocol.codec import peek_request_header
 from rivven.rights.authorizer import Subject
-from rivven.rights.quotas import BURST_S, PRODUCE_BYTES, Debt
+from rivven.rights.quotas import BURST_S, PRODUCE_BYTES, PRODUCE_WAIT_MAX_S, Debt
 from rivven.types import Principal
 
 VERSIONS = {
@@ -116,6 +117,8 @@ class RelayedRequests:
         """For the sessions of relayed requests, which nobody can list or end."""
         self._unanswered_bytes = Counter[tuple[Principal, str]]()
         """The size of the running writes, by their caller and topic."""
+        self._turns = Debts()
+        """The debt that each caller's last request has left, by caller, topic and direction."""
         self._waits: dict[str, asyncio.Timeout] = {}
         """The running fetches that have a ticket."""
 
@@ -136,13 +139,35 @@ class RelayedRequests:
         # Nothing pauses between this check and the count of a write's bytes, so no other write slips in.
         if debt := self._debt(call) or self._coming_debt(call):
             return b"", debt
-        frame = await (self._fetch(call) if call.fetches else self._produce(call))
+        try:
+            frame = await (self._fetch(call) if call.fetches else self._produce(call))
+        finally:
+            self._end_turn(call)
         return frame, self._debt(call)
 
+    def _end_turn(self, call: DataCall) -> None:
+        if (throttling := self._dispatch.active_throttling) is None:
+            return
+        seconds, quota = throttling.debt(call.subject, call.topic, fetches=call.fetches)
+        if seconds > TOLERATED_DEBT_S:
+            payer = call.subject.principal, call.topic, call.fetches
+            self._turns.note(payer, Debt(min(seconds, PRODUCE_WAIT_MAX_S), quota))
+
     def _debt(self, asked: FindDebt | DataCall) -> Debt | None:
+        """Returns the debt for which a caller is refused.
+
+        Kafka clients can keep a quota that users share in debt for good. So there a caller takes turns as
+        their connections do: it waits only for the debt that its own last request has left.
+        """
         if (throttling := self._dispatch.active_throttling) is None:
             return None
-        debt = throttling.debt(asked.subject, asked.topic, fetches=asked.fetches)
+        subject, topic, fetches = asked.subject, asked.topic, asked.fetches
+        debt = throttling.debt(subject, topic, fetches=fetches)
+        is_in_turn = not fetches and (subject.principal, topic) in self._unanswered_bytes
+        if debt.seconds > TOLERATED_DEBT_S and not is_in_turn:
+            own = throttling.debt(subject, topic, fetches=fetches, own_only=True)
+            left = self._turns.of((subject.principal, topic, fetches)) or Debt()
+            debt = max(own, min(debt, left))
         return debt if debt.seconds > TOLERATED_DEBT_S else None
 
     def _coming_debt(self, call: DataCall) -> Debt | None:

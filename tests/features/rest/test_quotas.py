@@ -104,6 +104,17 @@ def test_debt_of_a_kafka_producer_refuses_its_user_and_nobody_else(door, target)
     assert stored_records(broker, topic) == 2
 
 
+def test_debt_that_others_made_on_a_shared_quota_leaves_each_user_a_turn(door, target):
+    broker, (topic, method, writing, _) = door.broker, target
+    user = door.user((f"topic:{topic}", "produce"))
+    limit(broker, {"topic": topic}, producer_byte_rate=RATE)
+    with Client(broker.connection()) as client:
+        assert client.produce(topic, batch(VALUE, keys=[b"key"])).error_code == 0
+    assert passed(at_once(broker, user, method, writing, content=b"v"), "topic_producer_byte_rate") == 1
+    assert passed(at_once(broker, user, method, writing, 1, content=b"v"), "topic_producer_byte_rate") == 0
+    assert stored_records(broker, topic) == 2
+
+
 def test_writes_that_are_charged_late_do_not_slip_in_together(door):
     """The topic compresses, so a tenant's batch is counted only after a worker has converted it."""
     tenant = make_tenant(door.broker, "thrifty", quotas={"producer_byte_rate": RATE})
