@@ -199,6 +199,8 @@ def comparable(value):
             value = value | {"used": {name: used[name] for name in used if not _MEASURED.search(name)}}
         if value.keys() == {"records", "cursor"}:  # The cursor has the topic's id.
             value = value | {"cursor": repr(decode_cursor(value["cursor"])._replace(topic_id=None))}
+        if value.get("code") == "DISK_KEEPS_UP":  # Only the root gets it, and it times the node's syncs.
+            value = value | {"text": None}
         if any(each.startswith(_TOLD_TO_THE_OPERATOR) for each in value.get("left_out") or ()):
             value = {key: inner for key, inner in value.items() if key != "left_out"}
         return {key: None if _CHANCE.fullmatch(key) else comparable(inner) for key, inner in value.items()}
