@@ -227,7 +227,7 @@ spec:
           annotations:
             summary: Do not restart this broker, because it would not start again.
           # What to do: `rivven cluster check-restart` says why. [Fix it](docs/operate/restarts.md#fix-the-problem) while the
-          # broker runs.
+          # broker runs. The finding is `RESTART_WOULD_FAIL`.
         - alert: RivvenRestartNeedsProvider
           expr: rivven_restart_verdict{verdict="unreachable"} > 0
           for: 10m
