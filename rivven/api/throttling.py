@@ -217,6 +217,14 @@ class Throttling:
             rates += [each.quotas.get(PRODUCE_BYTES, math.inf) for each in meter.applicable_meters]
         return min(rates, default=math.inf)
 
+    def charge_refused(self, subject: Subject, topic: str, size: int, busy_s: float) -> None:
+        """Charges a write over HTTP that was refused before it became a Produce, as a refused Produce."""
+        sizes = {_truncate_topic_name(topic): size}
+        self.take(self._buckets_on_arrival(subject, sizes), sizes)
+        self.take(self._buckets_on_answer(subject, sizes), sizes, busy_s)
+        if (meter := self.meter_of(subject)) is not None:
+            meter.answered(busy_s)
+
     def charge_produced(self, context: RequestContext, usage: Usage, request: m.ProduceRequest) -> int:
         """Charge the bytes of a Produce before it is handled: its wait for the disk overlaps with those of
         the requests behind it, which must not all be read before the first is answered."""

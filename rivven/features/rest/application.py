@@ -147,7 +147,7 @@ class RestApplication:
                 query,
                 kind,
                 body,
-                admitted.admit_again,
+                admitted,
                 self._topics,
                 self._reads,
             )

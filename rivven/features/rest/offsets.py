@@ -13,6 +13,7 @@ from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import replace
 
 from rivven.core.time_slices import current_time_slice
+from rivven.errors import RivvenError
 from rivven.features.rest.answer import Answer
 from rivven.features.rest.batches import Batch
 from rivven.features.rest.errors import IN_DOUBT, UNAVAILABLE, code_of, error_answer, refusal
@@ -24,6 +25,14 @@ from rivven.http.relay.produce import Produced
 _STORED = b'{"partition":%d,"offset":%d,"error_code":null,"error":null}'
 _FAILED = b'{"partition":%d,"offset":null,"error_code":%d,"error":"%b"}'
 _FIELDS = b'"offsets":[%b],"key_schema_id":null,"value_schema_id":null'
+
+
+class Withheld(RivvenError):
+    """The outcome of a batch that this node has decided not to send."""
+
+    def __init__(self, problem: Problem) -> None:
+        super().__init__()
+        self.problem = problem
 
 
 async def offsets_answer(
@@ -50,6 +59,8 @@ def failure_of(batches: Sequence[Batch], outcomes: Mapping[int, Produced]) -> Pr
 def _problem(outcome: Produced, positions: Sequence[int]) -> Problem:
     error = outcome.error
     assert error is not None
+    if isinstance(error, Withheld):
+        return error.problem
     reason = error.message or error.code.name
     if outcome.in_doubt:
         return refusal(UNAVAILABLE, f"some records may be stored, so a retry may duplicate them: {reason}")
@@ -67,7 +78,7 @@ def _entries(
     """Yields each record's position in the request, with its entry of `offsets`."""
     for index, (partition, positions, _) in enumerate(batches):
         outcome = outcomes.get(index)
-        if outcome is None:
+        if outcome is None or isinstance(outcome.error, Withheld):
             assert problem is not None
             entry = _FAILED % (partition, code_of(problem), b"not stored: the request ended before its turn")
         elif outcome.error is None:

@@ -1,7 +1,8 @@
 """The two routes that store records.
 
 A request is first checked as a whole, with the topic's settings and data rules as this node knows them. An
-error up to there stores nothing, and has no `offsets`.
+error up to there stores nothing, and has no `offsets`. No leader sees such a request, so this node charges it
+to the caller's quotas.
 
 Then its batches are sent in rounds: one batch of each partition at a time, and no round after a failure. So
 no record overtakes another, and what a partition has stored is always the beginning of what was posted to it.
@@ -16,14 +17,15 @@ from collections.abc import Iterable
 from msgspec.structs import replace
 
 from rivven.api.feature_hooks import TopicDataRules
+from rivven.api.throttling import Usage, measure_loop_time
 from rivven.cluster.metadata.topic_state import Topic
 from rivven.config.topic_settings import TopicConfig
 from rivven.core.time_slices import current_time_slice
-from rivven.errors import ErrorCode, InvalidRecord, RivvenError
+from rivven.errors import ErrorCode, InvalidRecord, RivvenError, without_traceback
 from rivven.features.rest.answer import Answer
 from rivven.features.rest.batches import PLAIN, Batch, Target, is_quick, posted_batches, too_large
 from rivven.features.rest.errors import BAD_PAYLOAD, DENIED, NO_SUCH_PARTITION, UNAVAILABLE, refusal
-from rivven.features.rest.offsets import failure_of, offsets_answer
+from rivven.features.rest.offsets import Withheld, failure_of, offsets_answer
 from rivven.features.rest.request import RestRequest
 from rivven.http.admin.problem_details import Problem
 from rivven.http.relay.produce import Produced, produce
@@ -36,7 +38,9 @@ Limit (Topics and records): time in which the batches of one HTTP request are se
 """
 
 ADMISSION_SECONDS = 1.0
-"""After this time the next round checks the login again. Leaders check only rights."""
+"""No batch is sent with a check of the login that is older than this. Leaders check only rights."""
+
+_UNANSWERED = Produced(error=RivvenError("", ErrorCode.BROKER_NOT_AVAILABLE), in_doubt=True)
 
 _FORMATS = {f"application/vnd.kafka.{name}.v2+json": name for name in ("json", "binary", "text")}
 
@@ -61,6 +65,22 @@ async def post_record(request: RestRequest) -> Answer:
 async def _store(request: RestRequest, embedded: str, key: bytes | None) -> Answer:
     s, stored = request.services, request.call.stored_topic(request.topic)
     await s.kafka_relay.require_quota(request.call, stored, fetches=False)
+    if (throttling := s.kafka.active_throttling) is None:
+        return await _send(request, *await _check(request, stored, embedded, key))
+    usage = Usage()
+    try:
+        checked = await measure_loop_time(_check(request, stored, embedded, key), usage)
+    except (Problem, RivvenError):
+        throttling.charge_refused(request.call.subject, stored, len(request.body), usage.busy_s)
+        raise
+    return await _send(request, *checked)
+
+
+async def _check(
+    request: RestRequest, stored: str, embedded: str, key: bytes | None
+) -> tuple[Topic, list[Batch]]:
+    """Returns the topic as the caller names it, and the batches that its leaders should accept."""
+    s = request.services
     topic = await request.topics.find(stored)
     if topic.internal:
         raise refusal(DENIED, "clients cannot write to internal topics")
@@ -85,7 +105,7 @@ async def _store(request: RestRequest, embedded: str, key: bytes | None) -> Answ
     # The leader's own verdict on a single record comes in time.
     if records > 1 and (rules := s.handles.rules_of(stored)) is not None and rules.on_write:
         batches = await _try_rules(request, rules, batches, target)
-    return await _send_in_rounds(request, replace(topic, name=request.topic), batches)
+    return replace(topic, name=request.topic), batches
 
 
 def _target(request: RestRequest, topic: Topic, config: TopicConfig) -> Target:
@@ -151,27 +171,42 @@ async def _try_rules(
     return passed
 
 
-async def _send_in_rounds(request: RestRequest, topic: Topic, batches: list[Batch]) -> Answer:
-    kafka, now = request.services.kafka_relay, asyncio.get_running_loop().time
-    began = admitted_at = now()
+async def _send(request: RestRequest, topic: Topic, batches: list[Batch]) -> Answer:
     outcomes: dict[int, Produced] = {}
+    try:
+        problem = await _send_in_rounds(request, topic, batches, outcomes)
+        return await offsets_answer(batches, outcomes, problem)
+    except asyncio.CancelledError:
+        # The port is closing, and ends with this request. Its own 503 would say that nothing is stored.
+        reason = "the broker is stopping; some records may be stored, so a retry may duplicate them"
+        return await offsets_answer(batches, outcomes, refusal(UNAVAILABLE, reason))
+
+
+async def _send_in_rounds(
+    request: RestRequest, topic: Topic, batches: list[Batch], outcomes: dict[int, Produced]
+) -> Problem | None:
+    """Returns why not all batches are stored. `outcomes` is true at every moment, also if cancelled."""
+    kafka, now = request.services.kafka_relay, asyncio.get_running_loop().time
+    began = now()
+
+    async def confirm() -> None:
+        try:
+            await request.admission.admit_if_older(ADMISSION_SECONDS)
+        except Problem as problem:
+            raise Withheld(without_traceback(problem)) from None
+
     for indexes in _rounds(batches):
         if now() - began > SENDING_SECONDS_MAX:
-            late = refusal(UNAVAILABLE, "the time ran out before all records were sent; post fewer at once")
-            return await offsets_answer(batches, outcomes, late)
-        if now() - admitted_at > ADMISSION_SECONDS:
-            try:
-                await request.admit_again()
-            except Problem as problem:
-                return await offsets_answer(batches, outcomes, problem)
-            admitted_at = now()
+            return refusal(UNAVAILABLE, "the time ran out before all records were sent; post fewer at once")
         sent = [(batches[index][0], batches[index][2]) for index in indexes]
         # Later rounds wait for a quota. If they were refused, a body above the quota could never be stored.
-        produced = await produce(kafka, request.call, topic, sent, refuse_in_debt=not outcomes)
+        is_first = not outcomes
+        outcomes.update(dict.fromkeys(indexes, _UNANSWERED))
+        produced = await produce(kafka, request.call, topic, sent, refuse_in_debt=is_first, confirm=confirm)
         outcomes.update(zip(indexes, produced, strict=True))
         if any(each.error is not None for each in produced):
-            return await offsets_answer(batches, outcomes, failure_of(batches, outcomes))
-    return await offsets_answer(batches, outcomes, None)
+            return failure_of(batches, outcomes)
+    return None
 
 
 def _rounds(batches: list[Batch]) -> Iterable[list[int]]:

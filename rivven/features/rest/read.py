@@ -124,7 +124,7 @@ class _Read:
         found = await self._fetch(topic, cursor, deadline)
         cursor = self._check_positions(cursor, found)
         records, moved = await self._decode(cursor, found)
-        await self._request.admit_again()
+        await self._request.admission.admit_again()
         if self._masks(topic) != masks:
             return b"", cursor, found
         return records, cursor.moved({index: Position(*position) for index, *position in moved}), found

@@ -2,12 +2,13 @@
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable, Mapping
+from collections.abc import Mapping
 from dataclasses import dataclass, field
 
 from rivven.app.services import Services
 from rivven.features.rest.read_pools import ReadPools
 from rivven.features.rest.topics import TopicFinder
+from rivven.http.admin.reauthentication import AdmittedBody
 from rivven.http.admin.routes import AdminRequest
 
 
@@ -24,7 +25,7 @@ class RestRequest:
     content_type: str
     """In lower case and without parameters; empty if none was sent."""
     body: bytes = field(repr=False)
-    admit_again: Callable[[], Awaitable[None]]
-    """Checks the login and the right once more, for a handler that has waited. Raises Problem."""
+    admission: AdmittedBody
+    """Checks the login and the right once more, for a handler that has waited."""
     topics: TopicFinder
     reads: ReadPools

@@ -29,9 +29,13 @@ class AdmittedBody:
     async def read(self) -> bytes:
         """Returns the whole body. Raises Problem, also if the caller would no longer be admitted."""
         body = await read_body(self._receive)
-        if asyncio.get_running_loop().time() - self._admitted_at > BODY_SECONDS_MAX:
-            await self.admit_again()
+        await self.admit_if_older(BODY_SECONDS_MAX)
         return body
+
+    async def admit_if_older(self, seconds: float) -> None:
+        """Like `admit_again`, unless the last check is at most this old."""
+        if asyncio.get_running_loop().time() - self._admitted_at > seconds:
+            await self.admit_again()
 
     async def admit_again(self) -> None:
         """Raises Problem if the caller would no longer be admitted, or not with the same groups."""
@@ -43,3 +47,4 @@ class AdmittedBody:
         first, now = self._call.subject, again.subject
         if (now.groups, now.owner_groups) != (first.groups, first.owner_groups):
             raise Problem(408, "your groups changed while the request ran; send the request again")
+        self._admitted_at = asyncio.get_running_loop().time()

@@ -83,10 +83,17 @@ class Kafka:
         """Send a request to a node, by default this node, and return the response. Raises RivvenError if the
         node cannot be reached. A throttled caller waits first.
         """
-        # A throttled Produce delays only the next Produce, so that its user can still use the console.
-        payer = call.subject.principal, key is ApiKey.PRODUCE
-        throttle = self._throttles.of(payer)
+        await self.wait_for_throttle(call, key)
+        return await self.send_at_once(call, key, request, node, client_id)
+
+    async def wait_for_throttle(self, call: Caller, key: ApiKey) -> None:
+        throttle = self._throttles.of(_throttled(call, key))
         await asyncio.sleep(throttle.seconds if throttle else 0)
+
+    async def send_at_once(
+        self, call: Caller, key: ApiKey, request: Any, node: int | None = None, client_id: str = ""
+    ) -> Any:
+        """Like `send`, for a caller that has been through `wait_for_throttle`."""
         asked = KafkaCall(call.subject, call.request_id, _frame(call, key, request, client_id))
         try:
             frame, throttle_ms = await self.questions.ask(
@@ -98,7 +105,7 @@ class Kafka:
             reason = f"node {node} must be upgraded before the console can ask this of it"
             raise RivvenError(reason, ErrorCode.UNSUPPORTED_VERSION) from None
         if throttle_ms:
-            self._throttles.note(payer, Debt(min(throttle_ms / 1000, WAIT_MAX_S)))
+            self._throttles.note(_throttled(call, key), Debt(min(throttle_ms / 1000, WAIT_MAX_S)))
         return await _parse(key, frame)
 
     async def require_quota(self, call: Caller, stored: str, *, fetches: bool) -> None:
@@ -295,6 +302,11 @@ class Kafka:
                     await ask(node, topics)
 
         await asyncio.gather(*map(ask_node, led))
+
+
+def _throttled(call: Caller, key: ApiKey) -> tuple[object, ...]:
+    """A throttled Produce delays only the next Produce, so that its user can still use the console."""
+    return call.subject.principal, key is ApiKey.PRODUCE
 
 
 def _payer(subject: Subject, stored: str, fetches: bool) -> tuple[object, ...]:

@@ -16,7 +16,7 @@ only with proof that it was not appended. Whatever is not known to be such proof
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Sequence
+from collections.abc import Awaitable, Callable, Sequence
 from typing import NamedTuple
 
 from rivven.api.produce import NOT_APPENDED
@@ -78,11 +78,15 @@ async def produce(
     *,
     refuse_in_debt: bool = False,
     patience_s: float = PATIENCE_S,
+    confirm: Callable[[], Awaitable[None]] | None = None,
 ) -> list[Produced]:
     """Write pairs of a partition and a batch, and return the outcome of each. It raises no RivvenError.
 
     `topic` is named as in the caller's namespace. A partition may have several batches, which keep their
     order. With `refuse_in_debt`, a caller in debt gets the error `InDebt` and does not wait.
+
+    `confirm` is called before each attempt, after any wait for a quota or a leader. If it raises RivvenError,
+    that is the outcome of all unsent batches.
     """
     leaders = Leaders(kafka, call, topic, patience_s)
     outcomes = [Produced()] * len(batches)
@@ -91,7 +95,10 @@ async def produce(
     async def write_at(node: int, positions: list[int]) -> None:
         request = _request(topic.name, [batches[at] for at in positions])
         try:
-            response = await leaders.send(ApiKey.PRODUCE, request, node, refuse_in_debt=refuse_in_debt)
+            if refuse_in_debt:
+                response = await leaders.send(ApiKey.PRODUCE, request, node, refuse_in_debt=True)
+            else:
+                response = await kafka.send_at_once(call, ApiKey.PRODUCE, request, node)
             found = [
                 _outcome(entry, node) for each in response.responses for entry in each.partition_responses
             ]
@@ -102,10 +109,14 @@ async def produce(
             outcomes[at] = outcome
 
     while True:
+        if not refuse_in_debt:
+            await kafka.wait_for_throttle(call, ApiKey.PRODUCE)
         try:
             led = leaders.group([(at, batches[at][0]) for at in unsent])
             if refuse_in_debt and len(led) > 1:  # Or one leader would store its part while another refuses.
                 await kafka.require_quota_at(call, leaders.stored, led)
+            if confirm is not None:
+                await confirm()
         except RivvenError as error:
             for at in unsent:
                 outcomes[at] = Produced(error=without_traceback(error))

@@ -3,11 +3,13 @@
 import base64
 import json
 import random
+import time
 from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 from confluent_kafka import OFFSET_BEGINNING, Consumer, KafkaError, Producer, TopicPartition
 
+from rivven.features.rest.produce import ADMISSION_SECONDS
 from rivven_shared.job_delays import NOT_BEFORE_HEADER
 from tests.conformance.client import Client
 from tests.features.rest.door import V2, Door
@@ -244,16 +246,44 @@ def test_a_body_above_its_quota_is_stored_whole(door):
 def test_a_body_that_waits_for_its_quota_ends_with_its_token(door):
     topic = door.topic(**SMALL)
     user = door.user((f"topic:{topic}", "produce")).user
-    limit_bytes(door, user, 1_000)
+    limit_bytes(door, user, 200)
     token = door.api.post("/v1/tokens", {"name": "waiting", "owner": f"User:{user}"})
     with door.client(token["token"]) as web, ThreadPoolExecutor(1) as pool:
         posting = pool.submit(post, web, topic, [{"value": "v" * 600}] * 500)
-        door.broker.until(lambda: stored(door, topic))
+        door.broker.until(lambda: len(stored(door, topic)) > 1)  # The third batch is the first to wait.
         door.api.delete(f"/v1/tokens/{token['info']['id']}")
+        at_revocation = len(stored(door, topic))
         answer = posting.result()
     refused(answer, 40101)
     offsets = [each["offset"] for each in answer.json()["offsets"] if each["error_code"] is None]
-    assert offsets == [offset for _, offset in stored(door, topic)]
+    assert offsets == [offset for _, offset in stored(door, topic)] == list(range(at_revocation))
+
+
+@pytest.mark.nightly
+def test_a_slow_body_is_not_stored_after_its_token_is_revoked(door):
+    topic = door.topic()
+    token = door.api.post("/v1/tokens", {"name": "slow"})
+
+    def slowly():
+        yield b"begun in time"
+        door.api.delete(f"/v1/tokens/{token['info']['id']}")
+        time.sleep(1.5 * ADMISSION_SECONDS)
+        yield b", ended too late"
+
+    with door.client(token["token"]) as web:
+        refused(web.post(f"/topics/{topic}/records", content=slowly()), 40101)
+    assert not stored(door, topic)
+
+
+@pytest.mark.parametrize("quota", [{"producer_byte_rate": 100}, {"request_percentage": 0.000_01}], ids=str)
+def test_a_refused_body_counts_against_quotas(door, quota):
+    topic = door.topic()
+    user = door.user((f"topic:{topic}", "produce")).user
+    door.api.post("/v1/quotas", {"entity": {"user": user}, "values": quota})
+    records = [{"value": "v" * 50_000}, {"misspelled": 1}]
+    with door.client(door.token_of(user)) as web:
+        refused(post(web, topic, records), 42206)
+        assert next(iter(quota)) in refused(post(web, topic, records), 42901)
 
 
 FAULTS = """
@@ -270,6 +300,8 @@ def append_with_faults(self, batches, wait, acks, now_ms):
         elif b"unconfirmed" in bytes(batch[1]):
             batch[0].append(batch[1], batch[2], now_ms)
             wait.settle(position, RivvenError("", ErrorCode.REQUEST_TIMED_OUT))
+        elif b"unanswered" in bytes(batch[1]):
+            batch[0].append(batch[1], batch[2], now_ms)
         else:
             append(self, [(position, batch)], wait, acks, now_ms)
 
@@ -308,3 +340,19 @@ def test_a_partial_failure_tells_the_fate_of_each_record(faulty):
             fates = [(each["offset"], each["error_code"]) for each in answer.json()["offsets"]]
             assert fates == [(0, None), (None, code), (None, 50302), (0, None), (1, None), (None, 50302)]
             assert sorted(stored(faulty, topic, 2)) == [(0, 0), *kept, (1, 0), (1, 1)]
+
+
+@pytest.mark.nightly
+def test_a_stopping_broker_tells_which_records_are_stored_or_in_doubt(tmp_path):
+    with ShippedBroker(tmp_path).patch(FAULTS) as broker, ThreadPoolExecutor(1) as pool:
+        door = Door(broker)
+        topic = door.topic(**SMALL)
+        with door.client() as web:
+            records = [{"value": text.ljust(600)} for text in ("first", "unanswered", "behind")]
+            posting = pool.submit(post, web, topic, records)
+            broker.until(lambda: len(stored(door, topic)) == 2)
+            assert broker.stop() == 0
+            answer = posting.result()
+    assert "may be stored" in refused(answer, 50302)
+    fates = [(each["offset"], each["error_code"]) for each in answer.json()["offsets"]]
+    assert fates == [(0, None), (None, 50303), (None, 50302)]
