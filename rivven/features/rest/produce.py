@@ -29,6 +29,7 @@ from rivven.features.rest.offsets import Withheld, failure_of, offsets_answer
 from rivven.features.rest.request import RestRequest
 from rivven.http.admin.problem_details import Problem
 from rivven.http.relay.produce import Produced, produce
+from rivven.http.relay.relayed_requests import ChargeRefusal
 from rivven.records.key_placement import DEFAULT_PARTITIONER, PARTITIONERS
 
 SENDING_SECONDS_MAX = 60.0
@@ -65,13 +66,14 @@ async def post_record(request: RestRequest) -> Answer:
 async def _store(request: RestRequest, embedded: str, key: bytes | None) -> Answer:
     s, stored = request.services, request.call.stored_topic(request.topic)
     await s.kafka_relay.require_quota(request.call, stored, fetches=False)
-    if (throttling := s.kafka.active_throttling) is None:
+    if s.kafka.active_throttling is None:
         return await _send(request, *await _check(request, stored, embedded, key))
     usage = Usage()
     try:
         checked = await measure_loop_time(_check(request, stored, embedded, key), usage)
     except (Problem, RivvenError):
-        throttling.charge_refused(request.call.subject, stored, len(request.body), usage.busy_s)
+        charge = ChargeRefusal(request.call.subject, stored, len(request.body), usage.busy_s)
+        await s.questions.ask(s.questions.node_id, charge)
         raise
     return await _send(request, *checked)
 

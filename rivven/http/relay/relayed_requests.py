@@ -98,6 +98,17 @@ class DataCall(Question[tuple[bytes, Debt | None]], tag="kafka-data"):
         return self.seconds + self.wait_s
 
 
+class ChargeRefusal(Question[None], tag="refused-write"):
+    """Charges a write that a route has refused before any leader saw it. A node asks only itself."""
+
+    known_from = "0.8.0"
+
+    subject: Subject
+    topic: str
+    size: int
+    busy_s: float
+
+
 class EndWait(Question[None], tag="end-wait"):
     """Ends a waiting fetch whose answer nobody wants any more."""
 
@@ -127,6 +138,7 @@ class RelayedRequests:
             KafkaCall.answered_by(self._answer),
             DataCall.answered_by(self._answer_unless_in_debt),
             FindDebt.answered_by(self._debt),
+            ChargeRefusal.answered_by(self._charge_refusal),
             EndWait.answered_by(self._end_wait),
         ]
 
@@ -142,15 +154,20 @@ class RelayedRequests:
         try:
             frame = await (self._fetch(call) if call.fetches else self._produce(call))
         finally:
-            self._end_turn(call)
+            self._end_turn(call.subject, call.topic, fetches=call.fetches)
         return frame, self._debt(call)
 
-    def _end_turn(self, call: DataCall) -> None:
+    def _charge_refusal(self, asked: ChargeRefusal) -> None:
+        if (throttling := self._dispatch.active_throttling) is not None:
+            throttling.charge_refused(asked.subject, asked.topic, asked.size, asked.busy_s)
+            self._end_turn(asked.subject, asked.topic, fetches=False)
+
+    def _end_turn(self, subject: Subject, topic: str, *, fetches: bool) -> None:
         if (throttling := self._dispatch.active_throttling) is None:
             return
-        seconds, quota = throttling.debt(call.subject, call.topic, fetches=call.fetches)
+        seconds, quota = throttling.debt(subject, topic, fetches=fetches)
         if seconds > TOLERATED_DEBT_S:
-            payer = call.subject.principal, call.topic, call.fetches
+            payer = subject.principal, topic, fetches
             self._turns.note(payer, Debt(min(seconds, PRODUCE_WAIT_MAX_S), quota))
 
     def _debt(self, asked: FindDebt | DataCall) -> Debt | None:

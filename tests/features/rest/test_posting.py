@@ -275,15 +275,23 @@ def test_a_slow_body_is_not_stored_after_its_token_is_revoked(door):
     assert not stored(door, topic)
 
 
-@pytest.mark.parametrize("quota", [{"producer_byte_rate": 100}, {"request_percentage": 0.000_01}], ids=str)
-def test_a_refused_body_counts_against_quotas(door, quota):
+@pytest.mark.parametrize(
+    ("entity", "quota", "rate"),
+    [
+        ("user", "producer_byte_rate", 100),
+        ("topic", "producer_byte_rate", 100),
+        ("user", "request_percentage", 1e-5),
+    ],
+)
+def test_a_refused_body_counts_against_quotas(door, entity, quota, rate):
     topic = door.topic()
     user = door.user((f"topic:{topic}", "produce")).user
-    door.api.post("/v1/quotas", {"entity": {"user": user}, "values": quota})
+    name = user if entity == "user" else topic
+    door.api.post("/v1/quotas", {"entity": {entity: name}, "values": {quota: rate}})
     records = [{"value": "v" * 50_000}, {"misspelled": 1}]
     with door.client(door.token_of(user)) as web:
         refused(post(web, topic, records), 42206)
-        assert next(iter(quota)) in refused(post(web, topic, records), 42901)
+        assert quota in refused(post(web, topic, records), 42901)
 
 
 FAULTS = """
