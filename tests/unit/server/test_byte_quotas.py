@@ -166,7 +166,7 @@ async def test_relayed_fetch_is_never_emptied_because_the_console_would_take_it_
     fill(node, 1, 50 * RATE)
     await readers(node).fetch()
     console = readers(node)
-    console.wired.session.awaits_bucket = True
+    console.wired.session.may_overdraw_fetch_quota = True
     assert (await console.fetch()).throttle_time_ms and console.offsets["t"] == 1
 
 
