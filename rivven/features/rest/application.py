@@ -17,7 +17,13 @@ from rivven.app.services import Services
 from rivven.core.fair_share import Ledger
 from rivven.features.rest.answer import Answer
 from rivven.features.rest.bodies import BODY_BYTES_MAX, CountedBody
-from rivven.features.rest.browsers import PREFLIGHT_HEADERS, check_page, is_from_listed_origin, readable_by
+from rivven.features.rest.browsers import (
+    FOREIGN_PAGE,
+    PREFLIGHT_HEADERS,
+    check_page,
+    is_from_listed_origin,
+    readable_by,
+)
 from rivven.features.rest.errors import BAD_PAYLOAD, error_answer, refusal
 from rivven.features.rest.read_pools import ReadPools
 from rivven.features.rest.request import RestRequest
@@ -28,6 +34,7 @@ from rivven.http.admin.lazy_mount import REST_ROOT
 from rivven.http.admin.problem_details import Problem
 from rivven.http.admin.reauthentication import AdmittedBody
 from rivven.http.admin.request_checks import (
+    WRONG_HOST,
     AsgiApplication,
     Hygiene,
     Receive,
@@ -57,7 +64,18 @@ def build_rest(
     application: AsgiApplication = _refuse_as_off
     if own_port or s.config.serves_rest_with_admin:
         application = RestApplication(s, dispatch, body_bytes, reads, "" if own_port else REST_ROOT, origins)
-    checked = Hygiene(application, names, (), _send_error, large_body_bytes=BODY_BYTES_MAX, origins=origins)
+    checked = Hygiene(
+        application,
+        names,
+        (),
+        _send_error,
+        large_body_bytes=BODY_BYTES_MAX,
+        origins=origins,
+        wrong_host="this is not a name of this port; names are set with rest.names"
+        if own_port
+        else WRONG_HOST,
+        wrong_origin=FOREIGN_PAGE,
+    )
     return readable_by(origins, checked)
 
 

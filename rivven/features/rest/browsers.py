@@ -25,6 +25,8 @@ PREFLIGHT_HEADERS = (
     ("access-control-max-age", "600"),
 )
 
+FOREIGN_PAGE = "pages of other sites need the port of rest.bind, and rest.allowed_origins"
+
 _NOT_FOREIGN: tuple[list[str], ...] = ([], ["same-origin"], ["none"])
 """`Sec-Fetch-Site` of a program, of the port's own page, and of an address that the user has typed."""
 
@@ -41,7 +43,7 @@ def check_page(scope: Scope, origins: Collection[str]) -> None:
             challenge = ("WWW-Authenticate", 'Bearer realm="rivven"')
             raise refusal(NOT_LOGGED_IN, "a page of another site must send a Bearer token", [challenge])
     elif header_values(headers, b"sec-fetch-site") not in _NOT_FOREIGN:
-        raise refusal(DENIED, "pages of other sites need the port of rest.bind, and rest.allowed_origins")
+        raise refusal(DENIED, FOREIGN_PAGE)
 
 
 def readable_by(origins: Collection[str], application: AsgiApplication) -> AsgiApplication:

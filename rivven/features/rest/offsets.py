@@ -13,10 +13,18 @@ from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import replace
 
 from rivven.core.time_slices import current_time_slice
-from rivven.errors import RivvenError
+from rivven.errors import ErrorCode, RivvenError, TopicIsMirror
 from rivven.features.rest.answer import Answer
 from rivven.features.rest.batches import Batch
-from rivven.features.rest.errors import IN_DOUBT, UNAVAILABLE, code_of, error_answer, refusal
+from rivven.features.rest.errors import (
+    DENIED,
+    IN_DOUBT,
+    TOO_MANY,
+    UNAVAILABLE,
+    code_of,
+    error_answer,
+    refusal,
+)
 from rivven.http.admin.problem_details import Problem, from_error
 from rivven.http.relay import leaders
 from rivven.http.relay.debts import InDebt
@@ -66,6 +74,9 @@ def _problem(outcome: Produced, positions: Sequence[int]) -> Problem:
         return refusal(UNAVAILABLE, f"some records may be stored, so a retry may duplicate them: {reason}")
     if error.code in leaders.UNAVAILABLE:
         return refusal(UNAVAILABLE, reason)
+    if error.code is ErrorCode.POLICY_VIOLATION:
+        # All but a mirror's is a full storage quota. With a 422, senders would drop their records as bad.
+        return refusal(DENIED if reason == TopicIsMirror().message else TOO_MANY, reason)
     if outcome.record_errors:
         index, reason = outcome.record_errors[0]
         reason = f"records[{positions[index]}]: {reason}"

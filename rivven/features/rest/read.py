@@ -19,19 +19,21 @@ Nothing pauses between them and the answer. If the masks have changed, the round
 from __future__ import annotations
 
 import asyncio
+import logging
 from collections.abc import Mapping
 from contextlib import nullcontext, suppress
 
 from rivven.api.name_authorization import Names
 from rivven.api.offsets import EARLIEST
 from rivven.cluster.metadata.topic_state import Topic
-from rivven.errors import ErrorCode, UnknownTopicOrPartition, copy_to_raise
+from rivven.errors import CorruptMessage, ErrorCode, UnknownTopicOrPartition, copy_to_raise
 from rivven.features.rest.answer import Answer
 from rivven.features.rest.cursor import PARTITIONS_MAX, Cursor, Position, encode_cursor
 from rivven.features.rest.errors import (
     BAD_PAYLOAD,
     DENIED,
     GONE,
+    INTERNAL,
     NO_SUCH_PARTITION,
     NO_SUCH_TOPIC,
     TOO_MANY,
@@ -58,6 +60,8 @@ FETCH_BYTES_MIN = 64 << 10
 AFTER_WAIT_SECONDS = 1.0
 """The time for another round if the longest wait ends in a passing fault."""
 
+_log = logging.getLogger("rivven.http")
+
 
 async def get_records(request: RestRequest) -> Answer:
     call = request.call
@@ -69,6 +73,9 @@ async def get_records(request: RestRequest) -> Answer:
             records, cursor = await read.run()
     except InDebt as debt:
         raise refusal(TOO_MANY, debt.message, debt.headers) from None
+    except CorruptMessage as error:
+        _log.error("a batch of %s is damaged: %s", call.stored_topic(request.topic), error)
+        raise refusal(INTERNAL, "the next records are damaged; the broker's log says more") from None
     except UnknownTopicOrPartition:
         read.current_topic()  # It tells a topic that was created again from one that is missing.
         raise

@@ -53,6 +53,9 @@ RESPONSE_HEADERS = (
     (b"content-security-policy", b"default-src 'none'; frame-ancestors 'none'"),
 )
 
+WRONG_HOST = "this is not a name of the Admin API; names are set with admin.names"
+WRONG_ORIGIN = "pages of other sites may not use the Admin API; behind a proxy, set admin.public_url"
+
 Scope = MutableMapping[str, Any]
 Message = MutableMapping[str, Any]
 Receive = Callable[[], Awaitable[Message]]
@@ -66,7 +69,7 @@ class Hygiene:
     `names` are the host names that callers may use, in lower case and without a port. `probes` are the
     paths that answer under any name, because a probe knows only an address. `refuse` sends an error in
     another format than the Admin API's. `large_body_bytes` replaces `BODY_BYTES_MAX`. Pages of `origins`
-    pass as this port's own do.
+    pass as this port's own do. `wrong_host` and `wrong_origin` are the texts of those refusals.
     """
 
     def __init__(
@@ -78,7 +81,11 @@ class Hygiene:
         *,
         large_body_bytes: int = 0,
         origins: Collection[str] = (),
+        wrong_host: str = WRONG_HOST,
+        wrong_origin: str = WRONG_ORIGIN,
     ) -> None:
+        self._wrong_host = wrong_host
+        self._wrong_origin = wrong_origin
         self._body_bytes_max = large_body_bytes or BODY_BYTES_MAX
         self._origins = origins
         self._refuse = refuse or send_problem
@@ -136,7 +143,7 @@ class Hygiene:
         hosts = header_values(headers, b"host")
         # Known host names only, against DNS rebinding. Probes are exempt, as they come by IP address.
         if scope["path"] not in self._probes and (len(hosts) != 1 or host_name(hosts[0]) not in self._names):
-            return Problem(421, "this is not a name of the Admin API; names are set with admin.names")
+            return Problem(421, self._wrong_host)
         lengths, codings = (
             header_values(headers, b"content-length"),
             header_values(headers, b"transfer-encoding"),
@@ -150,9 +157,7 @@ class Hygiene:
         own = [f"{scope['scheme']}://{host}" for host in hosts[:1]]
         own += [url.origin for url in public_urls_in(scope)]
         if len(origins) > 1 or (origins and origins[0] not in own and origins[0] not in self._origins):
-            return Problem(
-                403, "pages of other sites may not use the Admin API; behind a proxy, set admin.public_url"
-            )
+            return Problem(403, self._wrong_origin)
         return None
 
 

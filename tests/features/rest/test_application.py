@@ -90,6 +90,13 @@ def test_refusals_have_confluents_format_and_store_nothing(door, web, records):
     assert stored(web, records) == []
 
 
+def test_refusals_of_hosts_and_origins_name_the_settings_of_their_port(door, records):
+    for url, setting in (door.url, "admin.names"), (door.own_url, "rest.names"):
+        with door.client(url=url) as web:
+            assert setting in web.get(records, headers={"Host": "other.example.com"}).text
+            assert "rest.allowed_origins" in web.get(records, headers={"Origin": FOREIGN}).text
+
+
 def test_metrics_name_routes_and_never_topics_or_paths(door, web, records):
     series = 'rivven_admin_request_seconds_count{route="POST /rest/topics/{topic}/records"'
     before = door.broker.metric(series, required=False)

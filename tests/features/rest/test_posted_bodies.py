@@ -5,9 +5,11 @@ import random
 
 import pytest
 
-from rivven.errors import ErrorCode, RivvenError
+from rivven.errors import ErrorCode, RivvenError, TopicIsMirror
 from rivven.features.rest.batches import PLAIN, Target, halve_batch, is_quick, posted_batches
 from rivven.features.rest.envelope import NESTING_MAX, RECORDS_MAX, read_envelope
+from rivven.features.rest.offsets import failure_of
+from rivven.http.relay.produce import Produced
 from rivven.records.batch import build_batch, parse_header, read_records
 
 TARGET = Target(3, "murmur2", 1, 5_000, 1_000)
@@ -171,3 +173,8 @@ def test_only_little_work_stays_on_the_event_loop():
     assert not is_quick(envelope(*[b'{"key":1}'] * 1000), "json")
     assert not is_quick(envelope(b'{"key":"%b"}' % (rb"a\/" * 1000)), "json")
     assert not is_quick(bytes(100_000), PLAIN)
+
+
+def test_a_write_to_a_mirror_is_denied_and_not_worth_a_retry():
+    relayed = RivvenError(str(TopicIsMirror()), TopicIsMirror.code)
+    assert failure_of([(0, [0], b"")], {0: Produced(error=relayed)}).status == 403

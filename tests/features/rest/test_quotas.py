@@ -7,6 +7,7 @@ test runs.
 import asyncio
 import ssl
 from datetime import timedelta
+from functools import partial
 from itertools import count
 from random import Random
 
@@ -123,6 +124,14 @@ def test_writes_that_are_charged_late_do_not_slip_in_together(door):
     noise = Random(1).randbytes(len(VALUE))
     answers = at_once(door.broker, account, "POST", "/rest/topics/orders/records", content=noise)
     assert passed(answers, "producer_byte_rate") == 1 == stored_records(door.broker, "orders", account)
+
+
+@pytest.mark.nightly
+def test_full_storage_quota_asks_for_a_retry_and_does_not_blame_the_body(door):
+    account = make_tenant(door.broker, "cramped", quotas={"storage": 1000}).account()
+    Site(door.broker, account).create("orders")
+    post = partial(at_once, door.broker, account, "POST", "/rest/topics/orders/records", 1, content=VALUE)
+    until(lambda: not passed(post(), "storage"))
 
 
 @pytest.mark.nightly

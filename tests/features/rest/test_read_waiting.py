@@ -23,6 +23,7 @@ SECRET = '{"card":"4111"}'
 MASKED = '{"card":"****"}'
 
 # The file `fetching` shows that a read is admitted. While `hold` exists, fetched records are kept back.
+# While `damage` exists, their last byte is changed.
 PATCH = """
 import asyncio, pathlib
 from rivven.features.rest import read, read_pools
@@ -36,6 +37,8 @@ async def observed(*given, **named):
     while (files / "hold").exists():
         (files / "held").touch()
         await asyncio.sleep(0.01)
+    if (files / "damage").exists():
+        return {index: each._replace(batches=each.batches[:-1] + b"!") for index, each in found.items()}
     return found
 
 read.fetch = observed
@@ -158,6 +161,17 @@ def test_a_topic_that_is_created_again_during_the_wait_ends_the_cursor(door, web
         door.kafka.create(topic)
 
     assert code(after_the_fetch(door, read, create_again, partial(write, door.kafka, topic, "old"))) == 41001
+
+
+def test_a_damaged_batch_is_the_brokers_fault_and_is_logged(door, web):
+    topic, damage = door.topic(), door.broker.directory / "damage"
+    write(door.kafka, topic, "value")
+    damage.touch()
+    try:
+        assert code(get(web, topic)) == 50001
+    finally:
+        damage.unlink()
+    door.broker.until(partial(door.broker.logs, f"a batch of {topic} is damaged"))
 
 
 def test_a_cursor_outlasts_an_undone_deletion(door, web):
