@@ -160,8 +160,8 @@ class AuditConfig(Strict):
     )
     allowed: Literal["counts", "each"] = Field(
         default="counts",
-        description="How allowed requests and successful HTTP authentication are audited: first use plus later"
-        " counts, or individually.",
+        description="How allowed requests and successful HTTP authentication are audited: first use plus"
+        " later counts, or individually.",
     )
     overflow: Literal["block", "count"] = Field(
         default="count",
