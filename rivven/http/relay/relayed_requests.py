@@ -129,7 +129,7 @@ class RelayedRequests:
         self._unanswered_bytes = Counter[tuple[Principal, str]]()
         """The size of the running writes, by their caller and topic."""
         self._turns = Debts()
-        """The debt that each caller's last request has left, by caller, topic and direction."""
+        """The debt that each caller's last request has left, by caller and direction, whatever the topic."""
         self._waits: dict[str, asyncio.Timeout] = {}
         """The running fetches that have a ticket."""
 
@@ -167,7 +167,7 @@ class RelayedRequests:
             return
         seconds, quota = throttling.debt(subject, topic, fetches=fetches)
         if seconds > TOLERATED_DEBT_S:
-            payer = subject.principal, topic, fetches
+            payer = subject.principal, fetches
             self._turns.note(payer, Debt(min(seconds, PRODUCE_WAIT_MAX_S), quota))
 
     def _debt(self, asked: FindDebt | DataCall) -> Debt | None:
@@ -183,7 +183,7 @@ class RelayedRequests:
         is_in_turn = not fetches and (subject.principal, topic) in self._unanswered_bytes
         if debt.seconds > TOLERATED_DEBT_S and not is_in_turn:
             own = throttling.debt(subject, topic, fetches=fetches, own_only=True)
-            left = self._turns.of((subject.principal, topic, fetches)) or Debt()
+            left = self._turns.of((subject.principal, fetches)) or Debt()
             debt = max(own, min(debt, left))
         return debt if debt.seconds > TOLERATED_DEBT_S else None
 

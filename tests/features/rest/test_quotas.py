@@ -116,6 +116,15 @@ def test_debt_that_others_made_on_a_shared_quota_leaves_each_user_a_turn(door, t
     assert stored_records(broker, topic) == 2
 
 
+def test_another_topic_gives_a_user_no_further_turn_at_a_shared_quota(door):
+    first, second = (f"/topics/{door.topic()}/records" for _ in range(2))
+    agent = {"User-Agent": fresh("shared")}
+    limit(door.broker, {"client-id": agent["User-Agent"]}, producer_byte_rate=RATE)
+    with door.client(door.token_of(door.user(("topic:*", "produce")).user)) as web:
+        answers = [web.post(path, content=VALUE, headers=agent) for path in (first, second)]
+    assert passed(answers, "producer_byte_rate") == 1
+
+
 def test_writes_that_are_charged_late_do_not_slip_in_together(door):
     """The topic compresses, so a tenant's batch is counted only after a worker has converted it."""
     tenant = make_tenant(door.broker, "thrifty", quotas={"producer_byte_rate": RATE})
