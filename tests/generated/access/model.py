@@ -250,7 +250,9 @@ class Model:
         return sets | (self.group_sets(credential.origin) if credential.origin else set())
 
     def holds(self, credential, condition):
-        """A condition is `no-token` or `OPERATION RESOURCE`, which may follow `undenied` or `in-scope`."""
+        """A condition is `token`, `no-token`, or `[undenied|in-scope] OPERATION RESOURCE`."""
+        if condition == "token":
+            return credential.is_token
         if condition == "no-token":
             return not credential.is_token
         *only, operation, resource = condition.split()

@@ -138,9 +138,11 @@ def _of_rights():
     yield route("DELETE /v1/tokens/{id}", changing, id="{revoked}", where="root")
     policy = {"subject": "role:unused", "object": f"stream:{NAMESPACE}/unused", "action": "stream.subscribe"}
     grouping = {"user": "user:{name}", "role": "role:unused", "namespace": "prod"}
+    # This path means the whole tenant, except for a token, which cannot leave its namespace.
+    viewing = f"token & {_ADMINISTERS} | describe tenant & alter tenant"
     for part, body in (("policies", policy), ("groupings", grouping)):
         path = f"/v1/tenants/{{tenant}}/rbac/{part}"
-        yield route(f"GET {path}", _ADMINISTERS, shows="role:erasers", where="tenant")
+        yield route(f"GET {path}", viewing, shows="role:erasers", where="tenant")
         yield route(f"POST {path}", "alter cluster", body, where="tenant")
         yield route(f"DELETE {path}", "alter cluster", body, dry=True, where="tenant")
 
