@@ -68,8 +68,8 @@ class FollowedTable(msgspec.Struct):
     masked: dict[int, str] = {}
     """The names of the columns that `MaskField` selects, by their `attnum`."""
     known: set[str] = set()
-    """All column names that the table has had since a mask first applied to one of its columns, or since it
-    first had a generated column in a source with masks. Generated columns that are left out do not count."""
+    """All column names that the table has had since a mask first applied to one of its columns, or since a
+    source with masks first read it on PostgreSQL 18. Generated columns that are left out do not count."""
     topic: str = ""
     membership: str = ""
     """The fingerprint of the table's place in the publication, from `Database.membership`."""

@@ -386,8 +386,9 @@ class FollowedTables:
                     table.name, f"the masked column {old} of {table.name} is now {new}; add it to `fields`"
                 )
         followed.masked = {number: name for number, name in table.names.items() if is_masked(name)}
-        # Once the catalog has lost a generated column, only `known` keeps it from revealing a masked value.
-        may_reveal = bool(self._transforms and table.left_out)
+        # PostgreSQL 18 streams generated columns. If no reading of the catalog shows one, or no longer, only
+        # `known` keeps it from revealing a masked value.
+        may_reveal = bool(self._transforms) and self._catalog.version >= 18
         if followed.masked or followed.known or may_reveal:
             followed.known.update(table.names.values())
 

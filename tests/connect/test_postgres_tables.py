@@ -325,6 +325,19 @@ def test_snapshot_that_may_not_truncate_names_the_rows_without_a_key_that_it_rep
 
 
 @pytest.mark.nightly
+def test_generated_column_that_the_catalog_never_showed_reveals_no_masked_field(postgres_18, broker):
+    shop = Shop(postgres_18, broker)
+    shop.sql("create table people (id int primary key, profile jsonb)")
+    transforms = [{"type": "MaskField", "config": {"fields": ["note"]}}]
+    shop.stream("*", transforms=transforms)
+    shop.sql("alter table people add contact text generated always as (profile ->> 'note') stored")
+    shop.sql("""insert into people values (1, '{"note": "private"}')""")
+    shop.sql("drop table people")
+    with shop.streaming("*", transforms=transforms):
+        assert "private" not in str(shop.read(1, "people"))
+
+
+@pytest.mark.nightly
 @pytest.mark.parametrize("migration", ["drop table people", "alter table people drop contact"])
 def test_generated_column_that_is_gone_reveals_no_masked_field_of_a_document(postgres_18, broker, migration):
     shop = Shop(postgres_18, broker)
