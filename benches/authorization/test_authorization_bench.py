@@ -38,6 +38,7 @@ def chain(size: int, engines: tuple[str, ...]) -> AuthorizerChain:
         ["User:root"],
         ScopeCeiling(directory),
         stamp=lambda: (directory, stored[0], directory.version),
+        suspended_roles_of=lambda _user, _groups: (),
     )
 
 

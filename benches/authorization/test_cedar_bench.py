@@ -93,7 +93,10 @@ def test_cached_decision_by_acls_roles_and_cedar_together_stays_within_its_time_
         "cedar": CedarAuthorizer(lambda: policies.rules, directory, clock.now_ms),
     }
     chain = AuthorizerChain(
-        engines, ["User:root"], stamp=lambda: (image, image.version, directory.version, policies.stamp)
+        engines,
+        ["User:root"],
+        stamp=lambda: (image, image.version, directory.version, policies.stamp),
+        suspended_roles_of=lambda _user, _groups: (),
     )
     action = Action(WRITE, TOPIC, "t1-orders")
     assert chain.decide(EVERYWHERE, action).allowed

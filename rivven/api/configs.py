@@ -167,7 +167,7 @@ class ConfigHandlers:
 
     bridges: Callable[[], BridgeAdmission]
     rules_of: RulesOf
-    review_settings: SettingsReview | None = None
+    review_settings: SettingsReview
     with_writer: Callable[[RequestContext, AlterGroupConfigs], AlterGroupConfigs]
     """Records the caller as the login with whose permissions a group's dead letters are written.
 
@@ -462,7 +462,7 @@ class ConfigHandlers:
         self, context: RequestContext, command: AlterTopicConfigs | AlterBrokerConfigs
     ) -> None:
         """Commits a change of topics' settings or defaults, unless the review of data rules refuses it."""
-        warnings = await self.review_settings(context, command) if self.review_settings else []
+        warnings = await self.review_settings(context, command)
         await self._metadata.submit(command)
         for warning in [] if command.validate_only else warnings:
             logging.getLogger("rivven.rules").warning("%s", warning)

@@ -63,11 +63,17 @@ DESCRIBE_PRODUCERS_RULES = (Split(Operation.READ, ResourceType.TOPIC, deny=_deny
 class ProducerHandlers:
     """Handles InitProducerId 0-5 and DescribeProducers 0."""
 
-    def __init__(self, metadata: MetadataService, replicas: Replicas, transactions: Transactions) -> None:
+    def __init__(
+        self,
+        metadata: MetadataService,
+        replicas: Replicas,
+        transactions: Transactions,
+        allows_id: Callable[[str], bool],
+    ) -> None:
         self._transactions = transactions
         self._metadata = metadata
         self._replicas = replicas
-        self.allows_id: Callable[[str], bool] = lambda _stored: True
+        self._allows_id = allows_id
         """Whether this node lets any producer use a transactional id."""
 
     async def init_producer_id(
@@ -103,7 +109,7 @@ class ProducerHandlers:
         version = context.api_version
         if _has_only_id_or_epoch(request):
             return init_producer_id_failed(request, version, ErrorCode.INVALID_REQUEST)
-        if not self.allows_id(transactional_id):
+        if not self._allows_id(transactional_id):
             return init_producer_id_failed(request, version, ErrorCode.TRANSACTIONAL_ID_AUTHORIZATION_FAILED)
         command = InitProducer(
             transactional_id,

@@ -144,6 +144,7 @@ class TopicHandles:
         limits: RecordLimits,
         *,
         clustered: bool,
+        rules_of: Callable[[str], TopicDataRules | None],
     ) -> None:
         self.replicas = replicas
         self.workers = workers
@@ -155,7 +156,7 @@ class TopicHandles:
         self.producers = ProducerFairShares(replicas)
         self.room = memoryview(bytearray(INLINE_INFLATED_MAX))
         """A scratch buffer into which small compressed batches are decompressed for their checks."""
-        self.rules_of: Callable[[str], TopicDataRules | None] = lambda _topic: None
+        self.rules_of = rules_of
         """Returns the data rules of a topic by its stored name, or None if it has none."""
         self.commits = 0
         """The number of calls of `invalidate_all`. A handle that was made before the last one is stale."""

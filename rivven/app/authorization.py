@@ -118,6 +118,7 @@ def build_chain(s: Services) -> AuthorizerChain:
         super_users,
         ScopeCeiling(roles),
         observer=trail,
+        suspended_roles_of=roles.suspended_roles_of,
         stamp=lambda: (
             realms.root_changes or (metadata.image, metadata.image.version),
             roles.version,
@@ -125,7 +126,6 @@ def build_chain(s: Services) -> AuthorizerChain:
         ),
         engine_failed=log_authorizer_failure,
     )
-    chain.suspended_roles_of = roles.suspended_roles_of
     parts = LiveParts(settings, rules, super_users)
     start_shadow(config.authorization, chain, parts, trail.event, metrics=metrics, clock=clock, tasks=tasks)
     return chain

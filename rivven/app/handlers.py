@@ -86,13 +86,12 @@ def serve_kafka(
         s.metrics.produced,
         record_limits(s.config),
         clustered=s.membership is not None,
+        rules_of=rules_of,
     )
-    handles.rules_of = rules_of
     s.metadata.on_commit(lambda _events: handles.invalidate_all())
     handlers = s.handlers = build_handlers(s, handles, responses)
     handlers.fetch.bridges = handlers.configs.bridges = bridges
     handlers.configs.review_settings = review_settings
-    handlers.producers.allows_id = s.outgoing.allows_transactional_id
     s.kafka = Dispatch(
         s.tracing.traced(build_table(handlers), s.metadata),
         Gate(s.chain, s.trail, lambda: s.metadata.image),
@@ -174,7 +173,7 @@ def build_handlers(s: Services, handles: TopicHandles, responses: MemoryBudget) 
         cluster=ClusterHandlers(topology, metadata.image.cluster_id, replicas, s.storage),
         placement=PlacementHandlers(metadata, s.unclean_elections),
         quorum=quorum,
-        producers=ProducerHandlers(metadata, replicas, transactions),
+        producers=ProducerHandlers(metadata, replicas, transactions, s.outgoing.allows_transactional_id),
         transactions=TransactionHandlers(transactions, groups, group_offsets, replicas),
         transaction_admin=TransactionAdminHandlers(transactions, replicas),
         client_metrics=ClientMetricsHandlers(metadata, sink, clock, uuid4) if sink else None,

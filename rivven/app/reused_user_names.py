@@ -58,11 +58,19 @@ def _follow_leavers(s: Services, grants: GrantFinder) -> None:
     links = s.cluster.links if s.cluster else None
     users, owners = s.authentication.users, s.tokens.owners
     service = s.departures = DepartureService(
-        path, s.storage.secrets, s.config, users, owners, s.roles, s.metadata, links, s.clock
+        path,
+        s.storage.secrets,
+        s.config,
+        users,
+        owners,
+        s.roles,
+        s.metadata,
+        links,
+        s.clock,
+        is_named_by_a_denial=lambda role: grants.has_denial(f"Role:{role}"),
     )
     service.arrived = warn_of_new_principals
     service.audit = s.trail.event
-    service.is_named_by_a_denial = lambda role: grants.has_denial(f"Role:{role}")
     tokens = s.authentication.services.tokens
     assert tokens is not None
     tokens.suspended = grants.suspended_tokens = service.suspended_tokens

@@ -112,6 +112,7 @@ class DepartureService:
         metadata: MetadataService,
         links: Links | None,
         clock: Clock,
+        is_named_by_a_denial: Callable[[str], bool],
     ) -> None:
         """Raises StartFailed."""
         self._config = config
@@ -138,7 +139,7 @@ class DepartureService:
         self.recheck_sessions: Callable[[], object] = lambda: None
         self.awaits_provider: Callable[[Principal], bool] = lambda _principal: False
         """Whether the provider may have this user, and has not answered about it yet."""
-        self.is_named_by_a_denial: Callable[[str], bool] = lambda _role: False
+        self._is_named_by_a_denial = is_named_by_a_denial
 
     def start(self) -> None:
         """Compares the files with those of the last run. Call it before any login."""
@@ -355,7 +356,7 @@ class DepartureService:
         has_namesake = self._is_stored(name) or any(name in each for each in self._leavers.present.values())
         if has_namesake or not name.startswith("User:"):
             return set()
-        return {pair for pair in departure.memberships if self.is_named_by_a_denial(pair[0])}
+        return {pair for pair in departure.memberships if self._is_named_by_a_denial(pair[0])}
 
     def _confirm_departures(self) -> None:
         """A file speaks at all times, but the provider only with each answer."""

@@ -136,6 +136,8 @@ class AuthorizerChain:
 
     `super_users` are principals as text. If it is a dictionary with a decision for each, it is not copied, so
     the caller may change it later.
+
+    `suspended_roles_of` takes a user and its groups. It has no default, because that would lift denials.
     """
 
     def __init__(
@@ -145,6 +147,7 @@ class AuthorizerChain:
         ceiling: Ceiling | None = None,
         observer: DecisionObserver | None = None,
         *,
+        suspended_roles_of: Callable[[str, tuple[str, ...]], Sequence[str]],
         stamp: Callable[[], Hashable] | None = None,
         engine_failed: EngineFailed = lambda _name, _error: None,
     ) -> None:
@@ -168,7 +171,7 @@ class AuthorizerChain:
         self._ceiling = ceiling
         self.wall: Barrier | None = None
         """The tenant isolation check. It may be set while requests run, and applies to those too."""
-        self.suspended_roles_of: Callable[[str, tuple[str, ...]], Sequence[str]] = lambda _user, _groups: ()
+        self._suspended_roles_of = suspended_roles_of
         self.remembering: Callable[[AuthorizerChain], None] | None = None
         """A hook that is called before each new cache entry, so that several chains can share one size limit.
         """
@@ -418,7 +421,7 @@ class AuthorizerChain:
         if subject.with_suspended_roles:
             return []
         others = [subject.as_owner(groups) for groups in subject.owner_groups]
-        if self.suspended_roles_of(subject.principal.name, subject.groups):
+        if self._suspended_roles_of(subject.principal.name, subject.groups):
             others.append(replace(subject, with_suspended_roles=True))
         return others
 

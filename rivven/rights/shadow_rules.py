@@ -179,6 +179,7 @@ def start_shadow(
         engines,
         super_users,
         ScopeCeiling(settings.roles),
+        suspended_roles_of=settings.roles.suspended_roles_of,
         # The candidate's cached decisions expire when any of these values changes.
         stamp=lambda: (
             live.version,
@@ -188,7 +189,6 @@ def start_shadow(
         ),
         engine_failed=lambda name, error: _log.error("the candidate's %s failed", name, exc_info=error),
     )
-    candidate.suspended_roles_of = settings.roles.suspended_roles_of
     shadow = Shadow(live, candidate, lambda difference: record(_audit_event(difference)), metrics, clock)
     tasks.spawn(shadow.run(), "shadow")
 

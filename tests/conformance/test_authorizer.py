@@ -13,7 +13,6 @@ from hypothesis import strategies as st
 
 from rivven.rights.acl import AclAuthorizer
 from rivven.rights.authorizer import Action, Authorizer, Decision, Subject, Verdict
-from rivven.rights.authorizer_chain import AuthorizerChain
 from rivven.rights.authorizer_loader import AuthorizerSettings, load_authorizers
 from rivven.rights.cedar.engine import CompiledPolicies
 from rivven.rights.cedar.store import read_rules
@@ -23,6 +22,7 @@ from rivven.rights.roles_file import parse_roles
 from rivven.testing.authorizers import AllowAll, DenyAll
 from rivven.testing.checks import check_authorizer
 from rivven.types import AclBinding, Operation, PatternType, Permission, Principal, ResourceType
+from tests.unit.rights.chains import new_chain
 
 RULES = (
     AclBinding(ResourceType.TOPIC, "*", PatternType.LITERAL, "User:*", "*", Operation.READ, Permission.ALLOW),
@@ -137,7 +137,7 @@ def test_denial_by_one_authorizer_in_the_chain_overrides_all_allows(
 ) -> None:
     for make in every():
         for engines in ({"it": make(), "deny": DenyAll()}, {"deny": DenyAll(), "it": make()}):
-            access = Access(subject, AuthorizerChain(engines))
+            access = Access(subject, new_chain(engines))
             for operation, kind, name in questions:
                 assert not access.allowed(operation, kind, name)
                 assert not access.allowed_any(operation, kind)

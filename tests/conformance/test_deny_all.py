@@ -20,7 +20,6 @@ from rivven.config.load import load
 from rivven.errors import ErrorCode as E
 from rivven.protocol import messages as m
 from rivven.protocol.api import APIS, ApiKey
-from rivven.rights.authorizer_chain import AuthorizerChain
 from rivven.testing.authorizers import DenyAll
 from rivven.types import CLUSTER_NAME, Operation, PatternType
 from rivven_client.admin.http import AdminApi
@@ -56,6 +55,7 @@ from tests.conformance.transactional import (
 )
 from tests.shipped.broker import ShippedBroker
 from tests.shipped.connection import Account, Connection
+from tests.unit.rights.chains import new_chain
 
 BY_ID = {ApiKey.FETCH, ApiKey.PRODUCE}
 """Their newest versions name topics by id."""
@@ -403,7 +403,7 @@ async def test_deny_all_authorizer_refuses_every_api_even_for_super_users(
     own_directory: Path, missing: Names, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """The shipped composition with an authorizer that allows nobody anything, super users included."""
-    monkeypatch.setattr("rivven.app.broker.build_chain", lambda _: AuthorizerChain({"deny": DenyAll()}))
+    monkeypatch.setattr("rivven.app.broker.build_chain", lambda _: new_chain({"deny": DenyAll()}))
     shipped = ShippedBroker(own_directory, protocols=("sasl_plaintext",))
     shipped.init()
     broker = Broker(load(shipped.config_path, {}))

@@ -102,7 +102,8 @@ def sees_everything(parts: NodeParts, reader: Reader | None) -> bool:
 
 def _request_of_node(parts: NodeParts) -> AdminRequest:
     subject = Subject(_NODE, "")
-    access = Access(subject, AuthorizerChain({}, [str(_NODE)]))
+    chain = AuthorizerChain({}, [str(_NODE)], suspended_roles_of=lambda _user, _groups: ())
+    access = Access(subject, chain)
     return _request(parts, subject, Authenticated(_NODE), access)
 
 

@@ -45,7 +45,7 @@ class TenantRules:
         within: str,
         subject: Subject,
         administers: Callable[[str], bool],
-        in_policy: Callable[[str], bool] = lambda _role: False,
+        in_policy: Callable[[str], bool],
         from_issuers: Iterable[tuple[str, str]] = (),
     ) -> None:
         self._realms = realms

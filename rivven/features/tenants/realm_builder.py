@@ -180,8 +180,10 @@ class RealmBuilder:
         users = Users(DynamicUsers(lambda: metadata.image))
         sessions = Sessions()  # Used only to collect the session validators.
         sessions.recheck_soon = s.sessions.recheck_soon
-        tokens = self._tokens[name] = ApiTokens(metadata, users, sessions, s.token_keys, s.clock, tasks)
-        tokens.authentication.tenant, tokens.authentication.realm_of = name, partial(self._token_realm, name)
+        tokens = self._tokens[name] = ApiTokens(
+            metadata, users, sessions, s.token_keys, s.clock, tasks, realm_of=partial(self._token_realm, name)
+        )
+        tokens.authentication.tenant = name
         tokens.start()
         passwords = self.logins(name, kafka=False).passwords
         authentication = AuthenticationServices(users, s.authentication.decoys, passwords)
@@ -258,7 +260,13 @@ class RealmBuilder:
 
         ceiling = ScopeCeiling(realm.roles)
         make = partial(
-            AuthorizerChain, engines, (), ceiling, self._observer, engine_failed=log_authorizer_failure
+            AuthorizerChain,
+            engines,
+            (),
+            ceiling,
+            self._observer,
+            suspended_roles_of=realm.roles.suspended_roles_of,
+            engine_failed=log_authorizer_failure,
         )
         realm.chain, isolated = make(stamp=rights_version), make(stamp=rights_version)
         remembered = tenant.parts.setdefault(_Remembered, _Remembered())

@@ -96,6 +96,8 @@ class TokenAuthentication:
         owners: Users,
         keys: TokenHashKeys,
         used: Callable[[str, int, str], None],
+        *,
+        realm_of: Callable[[StoredToken], str | None],
     ) -> None:
         self._directory = directory
         self._owners = owners
@@ -104,18 +106,18 @@ class TokenAuthentication:
         self.origins: dict[str, Callable[[Credential], str | None]] = {}
         """By origin kind: a function that returns why such a credential is no longer valid, or None. A token
         whose origin kind has no entry is refused."""
-        self.judge_maker: Callable[[Credential], str | None] = lambda _origin: None
+        self.judge_maker: Callable[[Credential], str | None] = lambda _origin: "its maker cannot be checked"
         """Takes the place of `origins` if a user of the password provider has made a token for somebody else.
         Only tokens of 0.7.0 have such an origin.
         """
-        self.consents: Callable[[str, Consent], str | None] = lambda _realm, _consent: None
+        self.consents: Callable[[str, Consent], str | None] = lambda *_: "its consent cannot be checked"
         """A callback for tokens that let a bridge of another cluster connect. It returns why the consent
         behind the token is not valid now, or None.
         """
         self.suspended: Container[str] = ()
         """The ids of the tokens whose owner has left. A namesake does not revive them."""
         self.tenant = ""
-        self.realm_of: Callable[[StoredToken], str | None] = lambda _token: ""
+        self.realm_of = realm_of
         """A callback that returns the tenant or namespace that a token logs in to, or None if its namespace
         was deleted.
         """

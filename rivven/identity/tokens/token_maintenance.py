@@ -22,7 +22,7 @@ from rivven.errors import RivvenError
 from rivven.identity.authentication_setup import Authentication
 from rivven.identity.authenticator import Credential
 from rivven.identity.sessions import Sessions
-from rivven.identity.tokens.token_authentication import TokenAuthentication
+from rivven.identity.tokens.token_authentication import StoredToken, TokenAuthentication
 from rivven.identity.tokens.token_format import TokenHashKeys
 from rivven.identity.tokens.token_last_use import STORED_EVERY_MS, LastUse, TokenUses
 from rivven.identity.tokens.token_owners import TokenOwners
@@ -47,6 +47,8 @@ class ApiTokens:
         keys: TokenHashKeys,
         clock: Clock,
         tasks: Tasks,
+        *,
+        realm_of: Callable[[StoredToken], str | None],
     ) -> None:
         self._metadata = metadata
         self._users = users
@@ -64,7 +66,9 @@ class ApiTokens:
         self._changed = asyncio.Event()
         self._storing: asyncio.Task[None] | None = None
         owners = self._owners = TokenOwners(metadata, users, clock, tasks)
-        self.authentication = TokenAuthentication(lambda: owners, users, keys, self._uses.used)
+        self.authentication = TokenAuthentication(
+            lambda: owners, users, keys, self._uses.used, realm_of=realm_of
+        )
         self.service = TokenService(metadata, keys, self._uses, clock, os.urandom, self._owners)
         self.service.why_refused = self.authentication.why_refused
 
@@ -155,7 +159,9 @@ def open_tokens(
     tasks: Tasks,
 ) -> ApiTokens:
     """Start accepting this broker's tokens. `keys` are the keys of their hashes."""
-    tokens = ApiTokens(metadata, authentication.users, sessions, keys, clock, tasks)
+    tokens = ApiTokens(
+        metadata, authentication.users, sessions, keys, clock, tasks, realm_of=lambda _token: ""
+    )
     services = authentication.services
     services.tokens = services.passwords.tokens = services.bearer.tokens = tokens.authentication
     authentication.services.passwords.tokens = tokens.authentication

@@ -11,6 +11,7 @@ from rivven.rights.acl import AclAuthorizer
 from rivven.rights.authorizer import Action, Subject
 from rivven.rights.authorizer_chain import AuthorizerChain
 from rivven.types import AclBinding, Operation, PatternType, Permission, Principal, ResourceType
+from tests.unit.rights.chains import new_chain
 
 
 @dataclass
@@ -74,7 +75,7 @@ CASES = _cases()
 def test_acl_authorizer_gives_the_same_answers_as_kafkas(case: Case, turned: bool) -> None:
     rules = case.rules[::-1] if turned else case.rules
     engine = AclAuthorizer(lambda: (1, rules), allow_everyone_if_no_acl_found=case.allow_everyone)
-    authorizer = AuthorizerChain({"acl": engine}, case.super_users)
+    authorizer = new_chain({"acl": engine}, case.super_users)
     assert case.questions
     for line in case.questions * 2:  # the second time from the cache
         question, _, expected = line.partition(" -> ")

@@ -10,11 +10,11 @@ from hypothesis import strategies as st
 
 from rivven.rights.acl import AclAuthorizer
 from rivven.rights.authorizer import Action, Subject, Verdict
-from rivven.rights.authorizer_chain import AuthorizerChain
 from rivven.rights.operations import VALID_OPERATIONS
 from rivven.rights.request_access import Access
 from rivven.types import AclBinding, Operation, PatternType, Permission, Principal, ResourceType
 from tests.effort import examples
+from tests.unit.rights.chains import new_chain
 
 DESCRIBERS = {Operation.DESCRIBE, Operation.READ, Operation.WRITE, Operation.DELETE, Operation.ALTER}
 CONFIG_DESCRIBERS = {Operation.DESCRIBE_CONFIGS, Operation.ALTER_CONFIGS}
@@ -138,7 +138,7 @@ def test_acl_check_for_any_resource_is_allowed_exactly_if_some_name_is(
 def test_authorized_operations_match_the_individual_acl_decisions(
     stored: list[AclBinding], subject: Subject, kind: ResourceType, name: str
 ) -> None:
-    access = Access(subject, AuthorizerChain({"acl": AclAuthorizer(lambda: (1, stored))}))
+    access = Access(subject, new_chain({"acl": AclAuthorizer(lambda: (1, stored))}))
     expected = sum(1 << op for op in VALID_OPERATIONS[kind] if access.allowed(op, kind, name))
     assert access.authorized_operations(kind, name) == expected
 

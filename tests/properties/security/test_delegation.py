@@ -22,11 +22,11 @@ from rivven.features.tenants import delegated_role_admin
 from rivven.features.tenants.rbac import NotDelegated, TenantRules
 from rivven.rights.acl import AclAuthorizer
 from rivven.rights.authorizer import Action, Subject
-from rivven.rights.authorizer_chain import AuthorizerChain
 from rivven.rights.rbac import RbacAuthorizer, ScopeCeiling
 from rivven.rights.roles import RoleDirectory
 from rivven.types import CLUSTER_NAME, AclBinding, Operation, PatternType, Permission, Principal, ResourceType
 from tests.seeds import seeds
+from tests.unit.rights.chains import new_chain
 
 SEEDS = seeds(4)
 
@@ -64,7 +64,7 @@ class World:
             lambda: own.of(Roles), above=None if own is tenant else lambda: tenant.of(Roles)
         )
         engines = {"rbac": RbacAuthorizer(roles), "acl": AclAuthorizer(lambda: own.acls, roles)}
-        return AuthorizerChain(engines, (), ScopeCeiling(roles))
+        return new_chain(engines, (), ScopeCeiling(roles))
 
     def run(self, command):
         outcome = self.machine.decide(forwarding.unpack(forwarding.pack(command)), 0, 0)
@@ -133,7 +133,11 @@ class World:
         pick = self.random.choice
         subject = subject_of(pick(list(USERS)), pick(HOSTS), pick(SCOPES))
         rules = TenantRules(
-            self.realms, "t", subject, lambda name: self.chains[name].decide(subject, ALTER).allowed
+            self.realms,
+            "t",
+            subject,
+            lambda name: self.chains[name].decide(subject, ALTER).allowed,
+            lambda _role: False,
         )
         role = pick([*ROLES, *ROLES, "consumer", "admin", "ann-1", "bob-3"])
         try:
@@ -216,7 +220,7 @@ def test_delegated_admins_change_is_refused_if_the_rights_changed_since_it_was_c
     held = Permit("topic:a", ("consume", "rbac.policy.manage"))
     world.inside("t/x", PutRole(DynamicRole("lead", (held,))))
     world.inside("t", GrantRole("lead", ("user:ann",)))
-    rules = TenantRules(world.realms, "t", subject_of("ann"), lambda _: False)
+    rules = TenantRules(world.realms, "t", subject_of("ann"), lambda _: False, lambda _role: False)
     command = rules.add_policy("t/x", "crew", Permit("topic:a", ("consume",)))
     world.inside("t", RevokeRole("lead", ("user:ann",)))
     with pytest.raises(RivvenError, match="changed meanwhile"):

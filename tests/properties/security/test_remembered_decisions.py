@@ -20,6 +20,7 @@ from rivven.telemetry import Metrics
 from rivven.types import AclBinding, Operation, PatternType, Permission, Principal, ResourceType
 from tests.effort import examples
 from tests.unit.rights.cedar.policy_world import Standing
+from tests.unit.rights.chains import new_chain
 from tests.unit.rights.role_sources import Store, UserFile
 
 POLICIES = """
@@ -90,7 +91,7 @@ class World:
             "rbac": RbacAuthorizer(self.roles),
             "cedar": CedarAuthorizer(lambda: policies.rules, self.roles, self.clock.now_ms),
         }
-        return AuthorizerChain(engines, ["User:root"], ScopeCeiling(self.roles), stamp=stamp)
+        return new_chain(engines, ["User:root"], ScopeCeiling(self.roles), stamp=stamp)
 
     def change(self, what: str, value: Any) -> None:
         if what == "hour":

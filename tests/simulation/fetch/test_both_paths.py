@@ -43,7 +43,6 @@ from rivven.protocol import messages as m
 from rivven.protocol.api import APIS, ApiKey
 from rivven.protocol.codec import parse_response, parse_response_header
 from rivven.records.batch import iterate_batches
-from rivven.rights.authorizer_chain import AuthorizerChain
 from rivven.rights.quotas import FETCH_BYTES, Quotas, RequestRates
 from rivven.rights.request_access import Access
 from rivven.rights.tenant_meters import Meters
@@ -51,6 +50,7 @@ from rivven.telemetry import Metrics
 from rivven.types import Principal
 from tests.seeds import seeds
 from tests.simulation.fetch.world import NAMES, World, version_for
+from tests.unit.rights.chains import new_chain
 from tests.unit.server.world import Wired, framed, no_raw_tokens
 
 STEPS = 300
@@ -93,7 +93,7 @@ class Broker(World):
                 prepare_fetch=prepare,
             )
         ]
-        gate = Gate(AuthorizerChain({"world": self}, observer=self), image=lambda: plane.image)
+        gate = Gate(new_chain({"world": self}, observer=self), image=lambda: plane.image)
         self.dispatch = Dispatch(Table(rows), gate, plane.clock, self.metrics, no_raw_tokens, self.throttling)
         self.dispatch.prepares = fast
 

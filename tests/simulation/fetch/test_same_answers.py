@@ -24,12 +24,12 @@ from rivven.protocol import messages as m
 from rivven.protocol.api import APIS, ApiKey
 from rivven.protocol.codec import parse_response, write_response
 from rivven.records.batch import iterate_batches
-from rivven.rights.authorizer_chain import AuthorizerChain
 from rivven.rights.request_access import Access
 from tests.seeds import seeds
 from tests.simulation.fetch.reference import Reference
 from tests.simulation.fetch.world import World
 from tests.unit.api.requests import context
+from tests.unit.rights.chains import new_chain
 
 SEEDS = seeds(2)
 STEPS = 250
@@ -123,7 +123,7 @@ class Consumer:
             observer = SimpleNamespace(
                 decided=lambda _, action, how: decisions.update([(action, how.allowed)])
             )
-            access = Access(self.connection.subject, AuthorizerChain({"world": world}, observer=observer))
+            access = Access(self.connection.subject, new_chain({"world": world}, observer=observer))
             names = Names(access, lambda: world.plane.image, self.version)
             return await fetch(
                 replace(context(self.version), session=self.connection, access=access, names=names), request

@@ -34,7 +34,6 @@ from rivven.protocol import messages as m
 from rivven.protocol.api import APIS, ApiKey
 from rivven.records.batch import Record, build_batch
 from rivven.records.compression import CODECS
-from rivven.rights.authorizer_chain import AuthorizerChain
 from rivven.rights.quotas import PRODUCE_BYTES, Quotas, RequestRates
 from rivven.rights.request_access import Access
 from rivven.rights.tenant_meters import Meters
@@ -46,6 +45,7 @@ from tests.seeds import seeds
 from tests.simulation.fetch.world import NAMES, PARTITIONS, World, version_for
 from tests.unit.cluster.data_plane import NOW_MS
 from tests.unit.log.logged import contents
+from tests.unit.rights.chains import new_chain
 from tests.unit.server.prepared import AtOnce
 from tests.unit.server.world import Wired, framed, no_raw_tokens
 
@@ -84,7 +84,7 @@ class Broker(World):
         writes = ProduceHandler(handles, self.tasks, self.topology)
         prepare = partial(prepare_produce, writes)
         rows = [Row(m.ProduceRequest, Reach.DATA, PRODUCE_RULES, start=writes.start, prepare=prepare)]
-        gate = Gate(AuthorizerChain({"world": self}, observer=self), image=lambda: plane.image)
+        gate = Gate(new_chain({"world": self}, observer=self), image=lambda: plane.image)
         self.dispatch = Dispatch(Table(rows), gate, plane.clock, self.metrics, no_raw_tokens, throttling)
         self.dispatch.prepares = fast
         self.wired = Wired(dispatch=self.dispatch, observer=self.metrics)

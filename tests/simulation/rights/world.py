@@ -65,6 +65,7 @@ from tests.simulation.rights.plans import (
     permission_row,
 )
 from tests.unit.audit.world import MemorySink, memory_world
+from tests.unit.rights.chains import new_chain
 
 BEGINNING_MS = 1_770_000_000_000
 HOUR_MS = 3_600_000
@@ -140,7 +141,7 @@ class RightsWorld:
             engines["cedar"] = CedarAuthorizer(
                 lambda: self.policies, roles, lambda: BEGINNING_MS, self.tenant
             )
-        chain = self.chains[namespace] = AuthorizerChain(engines, (), ScopeCeiling(roles))
+        chain = self.chains[namespace] = new_chain(engines, (), ScopeCeiling(roles))
         if namespace in self.plan.namespaces:
             names = Translation(self._prefix(namespace)) if namespace else ROOT_TRANSLATION
             chain.wall = TenantIsolation(

@@ -24,7 +24,9 @@ class Overtaken(Exception):
 def handle_of(world, copy):
     unmetered = SimpleNamespace(meter_of=lambda _: None)
     replicas = world.up[world.row(copy.index).leader].replicas
-    handles = TopicHandles(replicas, None, unmetered, None, RecordLimits(), clustered=True)
+    handles = TopicHandles(
+        replicas, None, unmetered, None, RecordLimits(), clustered=True, rules_of=lambda _topic: None
+    )
     return TopicHandle(handles, None, copy.topic_name, 0, None)
 
 

@@ -148,6 +148,10 @@ class Disk:
         return 1000, 400
 
 
+async def _no_warnings(_context, _command):
+    return []
+
+
 class World:
     """Everything the administrative APIs touch. ``User:admin`` is a super user; others need rules."""
 
@@ -174,6 +178,7 @@ class World:
         metadata, replicas = self.metadata, self.replicas
         rule = EncryptionRule(self.key_names)
         config = configs.ConfigHandlers(metadata, replicas, self.explicit, rule)
+        config.review_settings = _no_warnings
         topology = Topology(NODE, lambda: metadata.image, self.membership)
         self.users = Users(DynamicUsers(lambda: metadata.image))
         self.quorum = quorum.QuorumHandlers(metadata, self.membership)
@@ -187,7 +192,7 @@ class World:
             "cluster": cluster_admin.ClusterHandlers(
                 topology, metadata.image.cluster_id, replicas, self.disk
             ),
-            "producers": producers.ProducerHandlers(metadata, replicas, None),
+            "producers": producers.ProducerHandlers(metadata, replicas, None, lambda _id: False),
             "topic_partitions": topic_partitions.TopicPartitionsHandler(topology, replicas),
             "placement": replica_placement.PlacementHandlers(metadata, self.unclean_elections),
             "quorum": self.quorum,

@@ -11,8 +11,8 @@ from rivven.clock import SystemClock
 from rivven.cluster.metadata.image import MetadataImage
 from rivven.identity.authenticator import Authenticated
 from rivven.protocol import codec
-from rivven.rights.authorizer_chain import AuthorizerChain
 from rivven.types import Principal
+from tests.unit.rights.chains import new_chain
 
 LISTENER = ListenerFacts("main", tls=True, sasl=True, advertised_host="broker.example", advertised_port=9092)
 
@@ -33,7 +33,7 @@ def dispatch_to(engine, super_users, image=MetadataImage, **handlers):
     every = Handlers()
     vars(every).update(handlers)
     silent = SimpleNamespace(denied=lambda _: None, failed=lambda _: None)
-    gate = Gate(AuthorizerChain({"test": engine}, super_users), image=image)
+    gate = Gate(new_chain({"test": engine}, super_users), image=image)
     return Dispatch(build_table(every), gate, SystemClock(), silent, Method())
 
 

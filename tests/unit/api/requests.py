@@ -15,13 +15,13 @@ from rivven.identity.authenticator import Authenticated
 from rivven.protocol import messages as m
 from rivven.records.limits import NO_LIMITS
 from rivven.rights.authorizer import Authorizer
-from rivven.rights.authorizer_chain import AuthorizerChain
 from rivven.rights.quotas import Quotas, RequestRates
 from rivven.rights.request_access import Access
 from rivven.telemetry import Metrics
 from rivven.testing.authorizers import AllowAll
 from rivven.types import Principal
 from tests.unit.cluster.data_plane import NOW_MS
+from tests.unit.rights.chains import new_chain
 
 LISTENER = ListenerFacts("main", tls=False, sasl=True, advertised_host="broker.example", advertised_port=9092)
 
@@ -30,7 +30,7 @@ def context(version: int = 9, authorizer: Authorizer | None = None, image=None) 
     """A request of alice. Her topic ids and listings are those of `image`."""
     session = Session(LISTENER, "127.0.0.1", None)
     session.set_identity(Authenticated(Principal("User", "alice")), "PLAIN")
-    access = Access(session.subject, AuthorizerChain({"test": authorizer or AllowAll()}))
+    access = Access(session.subject, new_chain({"test": authorizer or AllowAll()}))
     names = Names(access, MetadataImage if image is None else lambda: image, version)
     return RequestContext(0, version, 1, "test", session, access, names, NOW_MS)
 
@@ -41,7 +41,9 @@ def handles_of(
     """Without quotas, unless `throttling` has some."""
     if throttling is None:
         throttling = Throttling(Quotas(lambda: (1, {}), RequestRates()), SystemClock(), Metrics(), len)
-    return TopicHandles(replicas, workers, throttling, produced, limits, clustered=clustered)
+    return TopicHandles(
+        replicas, workers, throttling, produced, limits, clustered=clustered, rules_of=lambda _topic: None
+    )
 
 
 def produce(topic: str, *batches: memoryview | None, acks: int = -1, timeout_ms: int = 30_000) -> Any:

@@ -20,11 +20,11 @@ from rivven.clock import SystemClock
 from rivven.errors import ErrorCode
 from rivven.protocol import messages as m
 from rivven.protocol.api import APIS, ApiKey
-from rivven.rights.authorizer_chain import AuthorizerChain
 from rivven.testing.authorizers import AllowAll, DenyAll
 from rivven.types import Operation, ResourceType
 from tests.unit.api.dispatching import Observer, frame, raw_token, session
 from tests.unit.audit.world import MemorySink, World, memory_world
+from tests.unit.rights.chains import new_chain
 
 _Topic = m.CreateTopicsRequest.CreatableTopic
 _Created = m.CreateTopicsResponse.CreatableTopicResult
@@ -39,7 +39,7 @@ def row(handler: Any, audited: Audited | None = CREATE_TOPICS) -> Row:
 
 
 def dispatch(world: World, made: Row, *, allow: bool = True) -> Dispatch:
-    chain = AuthorizerChain({"test": AllowAll() if allow else DenyAll()}, observer=world.trail)
+    chain = new_chain({"test": AllowAll() if allow else DenyAll()}, observer=world.trail)
     return Dispatch(Table([made]), Gate(chain, world.trail), SystemClock(), Observer(), raw_token)
 
 

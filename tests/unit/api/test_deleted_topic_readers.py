@@ -11,9 +11,9 @@ from rivven.cluster.metadata.image import MetadataImage
 from rivven.cluster.metadata.users import DynamicUsers
 from rivven.identity.users import FileUser, Users
 from rivven.rights.acl import AclAuthorizer
-from rivven.rights.authorizer_chain import AuthorizerChain
 from rivven.types import AclBinding, Operation, PatternType, Permission, ResourceType
 from tests.unit.rights.cedar.policy_world import authorizer
+from tests.unit.rights.chains import new_chain
 from tests.unit.rights.role_sources import directory_of
 
 
@@ -28,7 +28,7 @@ def survey(*acls, users=(), cedar=None):
     image.apply(AclsAdded(acls))
     known = Users(DynamicUsers(lambda: image))
     known.replace_file_users({each.name: each for each in users})
-    chain = AuthorizerChain({"acl": AclAuthorizer(lambda: image.acls), **({"cedar": cedar} if cedar else {})})
+    chain = new_chain({"acl": AclAuthorizer(lambda: image.acls), **({"cedar": cedar} if cedar else {})})
     return ReaderSurvey(image, (chain, directory_of(), known), None, 0)
 
 

@@ -17,10 +17,10 @@ from rivven.protocol.codec import (
     parse_response_header,
 )
 from rivven.protocol.exceptions import ProtocolError, UnsupportedApi
-from rivven.rights.authorizer_chain import AuthorizerChain
 from rivven.testing.authorizers import AllowAll, DenyAll
 from rivven.types import Operation, ResourceType
 from tests.unit.api.dispatching import Observer, frame, raw_token, session
+from tests.unit.rights.chains import new_chain
 
 _Deleted = m.DeleteRecordsResponse.DeleteRecordsTopicResult
 
@@ -46,7 +46,7 @@ def dispatch(row: Row, authorizer=None) -> tuple[Dispatch, Observer]:
     observer = Observer()
     made = Dispatch(
         Table([row]),
-        Gate(AuthorizerChain({"test": authorizer or AllowAll()})),
+        Gate(new_chain({"test": authorizer or AllowAll()})),
         SystemClock(),
         observer,
         raw_token,

@@ -14,11 +14,11 @@ from rivven.protocol import messages as m
 from rivven.protocol.api import ApiKey
 from rivven.rights.acl import AclAuthorizer
 from rivven.rights.authorizer import Subject
-from rivven.rights.authorizer_chain import AuthorizerChain
 from rivven.rights.request_access import Access
 from rivven.types import Operation, PatternType, Principal, ResourceType
 from tests.unit.api.admin_requests import creation, new
 from tests.unit.api.administration import World
+from tests.unit.rights.chains import new_chain
 
 
 @pytest.fixture
@@ -72,7 +72,7 @@ async def test_concurrent_create_topics_requests_cannot_exceed_the_per_user_part
 
 async def test_auto_created_topic_counts_against_the_per_user_partition_limit(tenants):
     await tenants.topic("a-x", 89)
-    chain = AuthorizerChain({"acl": AclAuthorizer(lambda: tenants.metadata.image.acls)})
+    chain = new_chain({"acl": AclAuthorizer(lambda: tenants.metadata.image.acls)})
     access, shares = (
         Access(Subject(Principal("User", "a"), "::1", "l"), chain),
         PartitionFairShares(tenants.metadata),

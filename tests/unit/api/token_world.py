@@ -22,7 +22,6 @@ from rivven.identity.tokens.token_last_use import TokenUses
 from rivven.identity.tokens.token_owners import TokenOwners
 from rivven.identity.tokens.token_service import TokenService, TokenTerms
 from rivven.rights.acl import AclAuthorizer
-from rivven.rights.authorizer_chain import AuthorizerChain
 from rivven.rights.request_access import Access
 from rivven.testing.journal import MemoryJournal
 from rivven.types import (
@@ -33,6 +32,7 @@ from rivven.types import (
     Principal,
     ResourceType,
 )
+from tests.unit.rights.chains import new_chain
 
 LISTENER = ListenerFacts("main", tls=True, sasl=True, advertised_host="broker.example", advertised_port=9092)
 ALICE, BOB = Principal("User", "alice"), Principal("User", "bob")
@@ -91,8 +91,10 @@ class TokenWorld:
             random.Random(7).randbytes,
             TokenOwners(self.metadata, self, self.clock, tasks),
         )
-        self.authentication = TokenAuthentication(lambda: self.tokens, self, self.key, self.uses.used)
-        self.chain = AuthorizerChain({"acl": AclAuthorizer(lambda: self.metadata.image.acls)}, ["User:admin"])
+        self.authentication = TokenAuthentication(
+            lambda: self.tokens, self, self.key, self.uses.used, realm_of=lambda _token: ""
+        )
+        self.chain = new_chain({"acl": AclAuthorizer(lambda: self.metadata.image.acls)}, ["User:admin"])
 
     def find(self, name: str) -> User | None:
         return self.users.get(name)

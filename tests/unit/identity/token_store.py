@@ -40,7 +40,11 @@ class Store:
         self.uses: list[tuple[str, int, str]] = []
         self.keys = TokenHashKeys(b"k" * 32)
         self.authentication = TokenAuthentication(
-            lambda: self, _Users(self.users), self.keys, lambda *use: self.uses.append(use)
+            lambda: self,
+            _Users(self.users),
+            self.keys,
+            lambda *use: self.uses.append(use),
+            realm_of=lambda _token: "",
         )
 
     def find(self, token_id: str) -> Token | None:

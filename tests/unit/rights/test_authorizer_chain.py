@@ -23,6 +23,7 @@ from rivven.rights.operations import VALID_BITS
 from rivven.rights.request_access import Access
 from rivven.testing.authorizers import AllowAll, DenyAll
 from rivven.types import CLUSTER_NAME, Operation, Principal, ResourceType
+from tests.unit.rights.chains import new_chain
 from tests.unit.rights.engines import Miscounting, Mute, Raising, Silent
 
 TOPIC, READ, WRITE = ResourceType.TOPIC, Operation.READ, Operation.WRITE
@@ -69,7 +70,7 @@ class OneTopic:
 def test_authorizer_chain_allows_if_one_engine_allows_and_none_denies(
     engines: list[Authorizer], allowed: bool
 ) -> None:
-    access = Access(ALICE, AuthorizerChain({str(i): engine for i, engine in enumerate(engines)}))
+    access = Access(ALICE, new_chain({str(i): engine for i, engine in enumerate(engines)}))
     assert access.allowed(READ, TOPIC, "orders") is allowed
     assert access.probe(READ, TOPIC, "orders") is allowed
     assert access.filter(READ, TOPIC, ["orders", "invoices"]) == (
@@ -82,16 +83,16 @@ def test_authorizer_chain_allows_if_one_engine_allows_and_none_denies(
 
 
 def test_authorizer_chain_keeps_the_reason_of_the_deciding_engine() -> None:
-    chain = AuthorizerChain({"silent": Silent(), "allow": AllowAll(), "deny": DenyAll()})
+    chain = new_chain({"silent": Silent(), "allow": AllowAll(), "deny": DenyAll()})
     assert chain.decide(ALICE, ORDERS) == Decision.deny("DenyAll", engine="deny")
-    assert AuthorizerChain({"s": Silent(), "a": AllowAll()}).decide(ALICE, ORDERS).reason == "AllowAll"
-    assert AuthorizerChain({}).decide(ALICE, ORDERS).reason == "no authorizer is configured"
-    assert AuthorizerChain({"a": Silent(), "b": Silent()}).decide(ALICE, ORDERS).reason == "silent"
+    assert new_chain({"s": Silent(), "a": AllowAll()}).decide(ALICE, ORDERS).reason == "AllowAll"
+    assert new_chain({}).decide(ALICE, ORDERS).reason == "no authorizer is configured"
+    assert new_chain({"a": Silent(), "b": Silent()}).decide(ALICE, ORDERS).reason == "silent"
 
 
 def test_authorizer_that_raises_denies_without_revealing_the_exception_text() -> None:
     failures: list[tuple[str, Exception]] = []
-    chain = AuthorizerChain(
+    chain = new_chain(
         {"policy": Raising(), "allow": AllowAll()},
         engine_failed=lambda name, error: failures.append((name, error)),
     )
@@ -103,7 +104,7 @@ def test_authorizer_that_raises_denies_without_revealing_the_exception_text() ->
 
 
 def test_authorizer_chain_allows_super_users_first_and_says_why() -> None:
-    chain = AuthorizerChain({"deny": DenyAll(), "broken": Raising()}, ["User:alice"])
+    chain = new_chain({"deny": DenyAll(), "broken": Raising()}, ["User:alice"])
     decision = chain.decide(ALICE, ORDERS)
     assert (decision.allowed, decision.engine) == (True, SUPER_USERS)
     assert chain.authorize(ALICE, [ORDERS, ORDERS]) == [decision] * 2
@@ -114,7 +115,7 @@ def test_authorizer_chain_allows_super_users_first_and_says_why() -> None:
 
 @pytest.mark.parametrize("super_users", [(), ("User:alice",)])
 def test_token_scope_limits_even_a_super_user(super_users: tuple[str, ...]) -> None:
-    chain = AuthorizerChain({"allow": AllowAll()}, super_users, OneTopic())
+    chain = new_chain({"allow": AllowAll()}, super_users, OneTopic())
     scoped = replace(ALICE, scope=("orders",))
     other = ORDERS._replace(resource_name="invoices")
     assert chain.decide(scoped, ORDERS).allowed
@@ -127,14 +128,14 @@ def test_token_scope_limits_even_a_super_user(super_users: tuple[str, ...]) -> N
 
 
 def test_token_scope_grants_no_right_by_itself() -> None:
-    chain = AuthorizerChain({"silent": Silent()}, (), OneTopic())
+    chain = new_chain({"silent": Silent()}, (), OneTopic())
     scoped = replace(ALICE, scope=("orders",))
     assert chain.decide(scoped, ORDERS) == Decision.no_opinion("silent")
     assert not chain.authorize_any(scoped, READ, TOPIC).allowed
 
 
 def test_token_scope_that_cannot_be_evaluated_denies_everything() -> None:
-    chain = AuthorizerChain({"allow": AllowAll()}, ["User:alice"])
+    chain = new_chain({"allow": AllowAll()}, ["User:alice"])
     scoped = replace(ALICE, scope=("topic:orders:produce",))
     assert not chain.decide(scoped, ORDERS).allowed
     assert not chain.authorize_any(scoped, READ, TOPIC).allowed
@@ -143,7 +144,7 @@ def test_token_scope_that_cannot_be_evaluated_denies_everything() -> None:
 
 def test_authorizer_chain_version_rises_whenever_the_rules_change() -> None:
     stamp = [0]
-    chain = AuthorizerChain({}, stamp=lambda: stamp[0])
+    chain = new_chain({}, stamp=lambda: stamp[0])
     first = chain.version
     assert chain.version == first
     stamp[0] = 7
@@ -154,7 +155,7 @@ def test_authorizer_chain_version_rises_whenever_the_rules_change() -> None:
 
 
 def test_authorizer_chain_explanation_lists_the_verdict_of_every_engine() -> None:
-    chain = AuthorizerChain({"deny": DenyAll(), "allow": AllowAll()}, ["User:alice"], OneTopic())
+    chain = new_chain({"deny": DenyAll(), "allow": AllowAll()}, ["User:alice"], OneTopic())
     found = chain.explain(replace(ALICE, scope=("x",)), ORDERS)
     assert [name for name, _ in found.verdicts] == [SUPER_USERS, "deny", "allow", SCOPE]
     assert [verdict.verdict for _, verdict in found.verdicts] == [
@@ -188,7 +189,7 @@ class Steady(AllowAll):
 
 def test_authorizer_chain_caches_decisions_until_the_rules_change() -> None:
     engines, stamp = {"a": Steady(), "b": Steady()}, [0]
-    chain = AuthorizerChain(engines, stamp=lambda: stamp[0])
+    chain = new_chain(engines, stamp=lambda: stamp[0])
     for _ in range(3):
         assert chain.decide(ALICE, ORDERS).allowed
     assert [len(engine.asked) for engine in engines.values()] == [1, 1]
@@ -226,7 +227,7 @@ def test_authorizer_chain_does_not_reuse_cached_verdicts_for_a_different_subject
     other: dict[str, object],
 ) -> None:
     engines = {"settled": Settled(), "steady": Steady()}
-    chain = AuthorizerChain(engines, (), OneTopic(), stamp=lambda: 0)
+    chain = new_chain(engines, (), OneTopic(), stamp=lambda: 0)
     for _ in range(3):
         assert chain.decide(ALICE, ORDERS).allowed
     assert [len(engine.asked) for engine in engines.values()] == [1, 1]
@@ -238,7 +239,7 @@ def test_authorizer_chain_does_not_reuse_cached_verdicts_for_a_different_subject
 
 def test_authorizer_chain_caches_no_verdicts_if_it_cannot_detect_rule_changes() -> None:
     engine = Settled()
-    chain = AuthorizerChain({"it": engine})
+    chain = new_chain({"it": engine})
     chain.decide(ALICE, ORDERS)
     chain.decide(ALICE, ORDERS)
     assert len(engine.asked) == 2
@@ -247,7 +248,7 @@ def test_authorizer_chain_caches_no_verdicts_if_it_cannot_detect_rule_changes() 
 def test_authorizer_chain_caches_only_authorizers_with_fixed_verdicts_and_asks_the_others_each_time() -> None:
     settled = Settled()
     turns = (Verdict.NO_OPINION, Verdict.DENY, Verdict.ALLOW)
-    chain = AuthorizerChain({"turning": Turning(*turns), "settled": settled}, stamp=lambda: 0)
+    chain = new_chain({"turning": Turning(*turns), "settled": settled}, stamp=lambda: 0)
     assert [chain.decide(ALICE, ORDERS).allowed for _ in turns] == [True, False, True]
     assert len(settled.asked) == 1
 
@@ -263,7 +264,7 @@ def test_authorizer_chain_cache_does_not_grow_with_changing_client_ids(
             raise RuntimeError
 
     for engine in (Settled(), Failing()):
-        chain = AuthorizerChain({"it": engine}, stamp=lambda: 0)
+        chain = new_chain({"it": engine}, stamp=lambda: 0)
         for number in range(200):
             chain.decide(replace(ALICE, client_id=f"c{number}"), ORDERS)
             assert len(chain._known) + sum(map(len, chain._known.values())) <= 50
@@ -283,12 +284,12 @@ class Turning(Silent):
 def test_authorizer_chain_caches_only_cacheable_authorizers_and_merges_fresh_verdicts_of_the_others() -> None:
     turns = (Verdict.NO_OPINION, Verdict.DENY, Verdict.ALLOW)
     steady = Steady()
-    chain = AuthorizerChain({"turning": Turning(*turns), "steady": steady}, stamp=lambda: 0)
+    chain = new_chain({"turning": Turning(*turns), "steady": steady}, stamp=lambda: 0)
     assert [chain.decide(ALICE, ORDERS).allowed for _ in turns] == [True, False, True]
     assert len(steady.asked) == 1
     silent = Silent()
     silent.steady = True  # type: ignore[attr-defined]
-    chain = AuthorizerChain({"silent": silent, "turning": Turning(*turns)}, stamp=lambda: 0)
+    chain = new_chain({"silent": silent, "turning": Turning(*turns)}, stamp=lambda: 0)
     found = [chain.decide(ALICE, ORDERS) for _ in turns]
     assert [item.verdict for item in found] == list(turns)
     assert found[0].reason == "silent; turning"
@@ -298,7 +299,7 @@ def test_authorizer_chain_caches_only_cacheable_authorizers_and_merges_fresh_ver
 @pytest.mark.parametrize("engine", [AllowAll(), Steady()])
 def test_authorizer_chain_caches_nothing_that_it_could_not_invalidate(engine: AllowAll) -> None:
     stamp = None if engine.__class__ is Steady else lambda: 0
-    chain = AuthorizerChain({"it": engine}, stamp=stamp)
+    chain = new_chain({"it": engine}, stamp=stamp)
     chain.decide(ALICE, ORDERS)
     chain.decide(ALICE, ORDERS)
     assert len(engine.asked) == 2
@@ -312,14 +313,14 @@ def test_authorizer_chain_does_not_cache_an_engine_failure() -> None:
                 raise RuntimeError
             return super().authorize(subject, actions)
 
-    chain = AuthorizerChain({"it": Flaky()}, stamp=lambda: 0)
+    chain = new_chain({"it": Flaky()}, stamp=lambda: 0)
     assert not chain.decide(ALICE, ORDERS).allowed
     assert chain.decide(ALICE, ORDERS).allowed
 
 
 def test_authorizer_chain_cache_is_bounded(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(chain_module, "KNOWN_MAX", 50)
-    chain = AuthorizerChain({"it": Steady()}, stamp=lambda: 0)
+    chain = new_chain({"it": Steady()}, stamp=lambda: 0)
     for number in range(200):
         chain.decide(ALICE, ORDERS._replace(resource_name=f"t{number}"))
         assert sum(map(len, chain._known.values())) <= 50
@@ -328,7 +329,7 @@ def test_authorizer_chain_cache_is_bounded(monkeypatch: pytest.MonkeyPatch) -> N
 @pytest.mark.parametrize("more", [0, 1])
 def test_authorizer_chain_does_not_cache_decisions_on_very_long_names(more: int) -> None:
     engine = Steady()
-    chain = AuthorizerChain({"it": engine}, stamp=lambda: 0)
+    chain = new_chain({"it": engine}, stamp=lambda: 0)
     for _ in range(3):
         assert chain.decide(ALICE, ORDERS._replace(resource_name="t" * (NAME_CHARACTERS_KEPT + more))).allowed
     assert len(engine.asked) == (3 if more else 1)
@@ -336,7 +337,7 @@ def test_authorizer_chain_does_not_cache_decisions_on_very_long_names(more: int)
 
 @pytest.mark.parametrize("scope", [None, ("orders",), ("invoices",)])
 def test_token_scope_also_limits_cached_decisions(scope: tuple[str, ...] | None) -> None:
-    chain = AuthorizerChain({"it": Steady()}, (), OneTopic(), stamp=lambda: 0)
+    chain = new_chain({"it": Steady()}, (), OneTopic(), stamp=lambda: 0)
     assert chain.decide(ALICE, ORDERS).allowed
     assert chain.decide(replace(ALICE, scope=scope), ORDERS).allowed is (scope != ("invoices",))
 
@@ -364,7 +365,7 @@ def decisions_of_every_path(chain: AuthorizerChain) -> list[Decision]:
 
 @pytest.mark.parametrize("answer", [Decision.allow("open", rule="r"), Decision.deny("frozen", rule="r")])
 def test_decision_of_a_plugin_carries_its_configured_name(answer: Decision) -> None:
-    chain = AuthorizerChain({"ours": Answering(answer)})
+    chain = new_chain({"ours": Answering(answer)})
     assert set(decisions_of_every_path(chain)) == {replace(answer, engine="ours")}
 
 
@@ -373,5 +374,5 @@ def test_decision_of_a_plugin_carries_its_configured_name(answer: Decision) -> N
 def test_plugin_that_denies_or_gives_no_decision_overrides_a_grant_by_name(answer, stamp) -> None:
     granting = Answering(Decision.allow("open"))
     granting.steady = True
-    chain = AuthorizerChain({"acl": granting, "ours": Answering(answer)}, stamp=stamp)
+    chain = new_chain({"acl": granting, "ours": Answering(answer)}, stamp=stamp)
     assert {(each.allowed, each.engine) for each in decisions_of_every_path(chain)} == {(False, "ours")}

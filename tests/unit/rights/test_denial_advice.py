@@ -9,13 +9,14 @@ from hypothesis import strategies as st
 
 from rivven.core.permission_actions import RESOURCE_TYPES, TYPE_WORDS, Permit, parse_member
 from rivven.rights.authorizer import Action
-from rivven.rights.authorizer_chain import AuthorizerChain, wildcard_action
+from rivven.rights.authorizer_chain import wildcard_action
 from rivven.rights.explain import Explainer
 from rivven.rights.operations import VALID_OPERATIONS
 from rivven.rights.roles import RoleDirectory
 from rivven.types import CLUSTER_NAME, AclBinding, Operation, PatternType, Permission
 from rivven_cli.commands import acl, role
 from tests.effort import examples
+from tests.unit.rights.chains import new_chain
 from tests.unit.rights.world import CLUSTER, PRODUCE, TOPIC, WRITE, World, rule, world_of_policies
 
 HERE, ELSEWHERE = "10.0.0.7", "10.0.0.8"
@@ -58,7 +59,7 @@ def made(engines, operation, kind):
     if kind is not CLUSTER:
         world.store.put("a-prefix", exact._replace(resource=f"{word}:n*"))
     world.store.put("z-exact", exact)
-    world.chain = AuthorizerChain({name: world.chain.engines[name] for name in engines})
+    world.chain = new_chain({name: world.chain.engines[name] for name in engines})
     roles = RoleDirectory(lambda: world.store, world.users)
     world.explainer = Explainer(world.chain, roles, world.users, lambda: (0, tuple(world.rules)))
     return world

@@ -10,11 +10,11 @@ import pytest
 from rivven.core.permission_actions import Permit, WordError
 from rivven.rights import rbac
 from rivven.rights.authorizer import Action, Subject, Verdict
-from rivven.rights.authorizer_chain import AuthorizerChain
 from rivven.rights.rbac import RbacAuthorizer, ScopeCeiling, parse_scope
 from rivven.rights.roles import RoleBinding, RoleDirectory
 from rivven.rights.roles_file import parse_roles
 from rivven.types import CLUSTER_NAME, Operation, Principal, ResourceType
+from tests.unit.rights.chains import new_chain
 from tests.unit.rights.role_sources import Store, UserFile, directory_of
 
 TOPIC, GROUP, CLUSTER = ResourceType.TOPIC, ResourceType.GROUP, ResourceType.CLUSTER
@@ -250,7 +250,7 @@ def test_token_scopes_are_kept_as_written_without_duplicates() -> None:
 
 def test_token_scope_narrows_what_a_user_may_do() -> None:
     directory = directory_of(users={"ann": ("admin",)})
-    chain = AuthorizerChain({"rbac": RbacAuthorizer(directory)}, ["User:root"], ScopeCeiling(directory))
+    chain = new_chain({"rbac": RbacAuthorizer(directory)}, ["User:root"], ScopeCeiling(directory))
 
     def permitted(scope: tuple[str, ...], operation: Operation, kind: ResourceType, name: str) -> bool:
         answers = {

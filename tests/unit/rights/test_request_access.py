@@ -6,11 +6,11 @@ import pytest
 
 from rivven.rights.acl import AclAuthorizer
 from rivven.rights.authorizer import Decision, Subject, Verdict
-from rivven.rights.authorizer_chain import AuthorizerChain
 from rivven.rights.operations import VALID_BITS, VALID_OPERATIONS
 from rivven.rights.request_access import Access
 from rivven.testing.authorizers import AllowAll, DenyAll
 from rivven.types import CLUSTER_NAME, AclBinding, Operation, PatternType, Permission, Principal, ResourceType
+from tests.unit.rights.chains import new_chain
 from tests.unit.rights.engines import Recorder
 
 TOPIC, READ, WRITE = ResourceType.TOPIC, Operation.READ, Operation.WRITE
@@ -18,7 +18,7 @@ ALICE = Subject(Principal("User", "alice"), "10.0.0.1", "main")
 
 
 def test_authorization_of_an_unauthenticated_request_allows_nothing() -> None:
-    access = Access(None, AuthorizerChain({"allow": AllowAll()}))
+    access = Access(None, new_chain({"allow": AllowAll()}))
     assert not access.allowed(READ, TOPIC, "orders")
     assert not access.probe(READ, TOPIC, "orders")
     assert not access.allowed_any(READ, TOPIC)
@@ -40,7 +40,7 @@ def test_request_authorization_records_whether_any_permission_was_checked() -> N
     ]
     for subject in (ALICE, None):
         for ask in questions:
-            access = Access(subject, AuthorizerChain({"allow": AllowAll()}))
+            access = Access(subject, new_chain({"allow": AllowAll()}))
             assert access.used is False
             ask(access)
             assert access.used is True
@@ -48,7 +48,7 @@ def test_request_authorization_records_whether_any_permission_was_checked() -> N
 
 def test_authorization_observer_sees_request_decisions_but_not_listing_filters() -> None:
     heard = Recorder()
-    access = Access(ALICE, AuthorizerChain({"deny": DenyAll()}, observer=heard))
+    access = Access(ALICE, new_chain({"deny": DenyAll()}, observer=heard))
     access.allowed(READ, TOPIC, "x")
     access.decide(READ, TOPIC, "y")
     access.allowed_any(WRITE, TOPIC)
@@ -63,9 +63,9 @@ def test_authorization_observer_sees_request_decisions_but_not_listing_filters()
 
 def test_refused_permission_probe_is_not_reported_as_a_denial() -> None:
     heard = Recorder()
-    assert not Access(ALICE, AuthorizerChain({"deny": DenyAll()}, observer=heard)).probe(READ, TOPIC, "x")
+    assert not Access(ALICE, new_chain({"deny": DenyAll()}, observer=heard)).probe(READ, TOPIC, "x")
     assert heard.seen == []
-    assert Access(ALICE, AuthorizerChain({"allow": AllowAll()}, observer=heard)).probe_cluster(READ)
+    assert Access(ALICE, new_chain({"allow": AllowAll()}, observer=heard)).probe_cluster(READ)
     assert [(action.resource_name, decision.allowed) for _, action, decision in heard.seen] == [
         ("kafka-cluster", True)
     ]
@@ -73,13 +73,13 @@ def test_refused_permission_probe_is_not_reported_as_a_denial() -> None:
 
 def test_authorization_filter_checks_each_distinct_name_once_in_a_single_call() -> None:
     authorizer = AllowAll()
-    Access(ALICE, AuthorizerChain({"it": authorizer})).filter(READ, TOPIC, ["a", "b", "a"])
+    Access(ALICE, new_chain({"it": authorizer})).filter(READ, TOPIC, ["a", "b", "a"])
     assert authorizer.asked == [("User:alice", READ, TOPIC, "a"), ("User:alice", READ, TOPIC, "b")]
 
 
 def test_authorized_operations_include_what_an_acl_grants_and_implies() -> None:
     rules = (AclBinding(TOPIC, "orders", PatternType.LITERAL, "User:alice", "*", WRITE, Permission.ALLOW),)
-    access = Access(ALICE, AuthorizerChain({"acl": AclAuthorizer(lambda: (1, rules))}))
+    access = Access(ALICE, new_chain({"acl": AclAuthorizer(lambda: (1, rules))}))
     assert access.authorized_operations(TOPIC, "orders") == 1 << WRITE | 1 << Operation.DESCRIBE
     assert access.authorized_operations(TOPIC, "invoices") == 0
 

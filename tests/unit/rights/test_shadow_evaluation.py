@@ -9,11 +9,11 @@ import pytest
 
 from rivven.rights import shadow_evaluation as shadow_module
 from rivven.rights.authorizer import NAME_CHARACTERS_KEPT, Action, Authorizer, Decision, Subject
-from rivven.rights.authorizer_chain import AuthorizerChain
 from rivven.rights.request_access import Access
 from rivven.rights.shadow_evaluation import Difference, Shadow
 from rivven.testing.authorizers import AllowAll, DenyAll
 from rivven.types import Operation, Principal, ResourceType
+from tests.unit.rights.chains import new_chain
 from tests.unit.rights.engines import Raising, Recorder
 
 READ, TOPIC = Operation.READ, ResourceType.TOPIC
@@ -53,9 +53,9 @@ class World:
     def __init__(self, live: Authorizer, candidate: Authorizer, clock: Ticking | None = None) -> None:
         self.clock = clock or Ticking()
         self.heard = Recorder()
-        self.live = AuthorizerChain({"live": live}, observer=self.heard)
+        self.live = new_chain({"live": live}, observer=self.heard)
         self.stamp = 0
-        self.candidate = AuthorizerChain({"candidate": candidate}, stamp=lambda: self.stamp)
+        self.candidate = new_chain({"candidate": candidate}, stamp=lambda: self.stamp)
         self.records: list[Difference] = []
         self.outcomes: Counter[str] = Counter()
         self.dropped = 0

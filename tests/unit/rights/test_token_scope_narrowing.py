@@ -5,11 +5,11 @@ from itertools import product
 from rivven.core.permission_actions import Permit, grants_of, parse_resource
 from rivven.rights.acl import AclAuthorizer
 from rivven.rights.authorizer import Action, Subject
-from rivven.rights.authorizer_chain import AuthorizerChain
 from rivven.rights.rbac import ScopeCeiling
 from rivven.rights.roles import RoleDirectory
 from rivven.rights.token_scope_narrowing import COMPARISONS_MAX, rights_held, rights_of, scope_of
 from rivven.types import AclBinding, Operation, PatternType, Permission, Principal, ResourceType
+from tests.unit.rights.chains import new_chain
 
 BOB = Subject(Principal("User", "bob"), "127.0.0.1")
 PATTERNS = ("*", "a", "a*", "ab", "ab*", "b")
@@ -20,7 +20,7 @@ def rule(name, operation, permission=Permission.ALLOW):
 
 
 def narrowed(name, action, *rules):
-    chain = AuthorizerChain({"acl": AclAuthorizer(lambda: (1, rules))})
+    chain = new_chain({"acl": AclAuthorizer(lambda: (1, rules))})
     wanted = rights_of(grants_of(Permit(f"topic:{name}", (action,))), implied=False)
     return scope_of(rights_held(wanted, BOB, chain)), chain
 

@@ -6,13 +6,13 @@ from pathlib import Path
 
 from rivven.rights.acl import AclAuthorizer
 from rivven.rights.authorizer import Action, Authorizer
-from rivven.rights.authorizer_chain import AuthorizerChain
 from rivven.rights.cedar.engine import CedarAuthorizer
 from rivven.rights.explain import Explainer
 from rivven.rights.rbac import RbacAuthorizer, ScopeCeiling
 from rivven.rights.roles import RoleDirectory
 from rivven.types import AclBinding, Operation, PatternType, Permission, ResourceType
 from tests.unit.rights.cedar.policy_world import rules
+from tests.unit.rights.chains import new_chain
 from tests.unit.rights.role_sources import Store, UserFile
 
 TOPIC, CLUSTER = ResourceType.TOPIC, ResourceType.CLUSTER
@@ -46,7 +46,7 @@ class World:
         self.users = Users({"ann": (), "bob": ("consumer",)})
         roles = RoleDirectory(lambda: self.store, self.users)
         source = lambda: (len(self.rules), tuple(self.rules))  # noqa: E731
-        self.chain = AuthorizerChain(
+        self.chain = new_chain(
             {"acl": AclAuthorizer(source, roles), "rbac": RbacAuthorizer(roles), **others},
             ["User:root"],
             ScopeCeiling(roles),
@@ -62,6 +62,6 @@ def world_of_policies(directory: Path, text: str) -> World:
     source = rules(directory, text)
     roles = RoleDirectory(lambda: world.store, world.users)
     world.chain.engines["cedar"] = CedarAuthorizer(lambda: source, roles, lambda: 0)
-    world.chain = AuthorizerChain(world.chain.engines, ["User:root"], ScopeCeiling(roles))
+    world.chain = new_chain(world.chain.engines, ["User:root"], ScopeCeiling(roles))
     world.explainer = Explainer(world.chain, roles, world.users, lambda: (0, ()))
     return world

@@ -27,12 +27,12 @@ from rivven.protocol.codec import parse_response, parse_response_header
 from rivven.protocol.exceptions import ProtocolError
 from rivven.records.limits import NO_LIMITS
 from rivven.records.validation import open_and_validate
-from rivven.rights.authorizer_chain import AuthorizerChain
 from rivven.rights.quotas import Quotas, RequestRates
 from rivven.telemetry import Metrics
 from tests.unit.api.fetching import DenyLater
 from tests.unit.api.requests import handles_of, produce
 from tests.unit.cluster.data_plane import DataPlane, View, batch_of
+from tests.unit.rights.chains import new_chain
 from tests.unit.server.world import Silent, Wired, framed, no_raw_tokens
 
 ID = UUID(int=7)
@@ -83,7 +83,7 @@ class Node:
                 prepare_fetch=partial(prepare_fetch, reads),
             ),
         ]
-        gate = Gate(AuthorizerChain({"engine": self.engine}, observer=self), image=lambda: image)
+        gate = Gate(new_chain({"engine": self.engine}, observer=self), image=lambda: image)
         self.metrics = Metrics({int(key): key.name for key in ApiKey})
         self.table = Table(rows)
         self.dispatch = Dispatch(self.table, gate, plane.clock, self.metrics, no_raw_tokens, self.throttling)

@@ -26,7 +26,6 @@ from rivven.records.batch import Record, build_batch, patch_max_timestamp
 from rivven.records.compression import CODECS
 from rivven.records.limits import NO_LIMITS, RecordLimits
 from rivven.records.record_checks import has_native_checks
-from rivven.rights.authorizer_chain import AuthorizerChain
 from rivven.rights.quotas import (
     FETCH_BYTES,
     PRODUCE_BYTES,
@@ -42,6 +41,7 @@ from tests.effort import sample
 from tests.skips import NO_COMPILER
 from tests.unit.api.requests import context, fetch, produce
 from tests.unit.cluster.data_plane import NOW_MS, View, append, batch_of
+from tests.unit.rights.chains import new_chain
 from tests.unit.server.prepared import (
     ID,
     NO_RATES,
@@ -343,7 +343,7 @@ async def in_namespace(node, realm=""):
     name = translation.stored("t")
     image.topics[name] = View(name, 1, RELAXED, topic_id=UUID(int=8))
     await node.plane.run(node.plane.replicas.ensure(image.topics[name]))
-    chain = AuthorizerChain({"engine": node.engine})
+    chain = new_chain({"engine": node.engine})
     chain.wall = TenantIsolation(realm, translation, chain)
     node.dispatch._realms = SimpleNamespace(exist=True)
     node.dispatch._route_to_realm = lambda _realms, row, *_: (row, Gate(chain), translation)

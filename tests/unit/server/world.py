@@ -28,12 +28,12 @@ from rivven.protocol.codec import (
     write_request,
 )
 from rivven.protocol.connection import ProtocolCore
-from rivven.rights.authorizer_chain import AuthorizerChain
 from rivven.server.connection import ClientConnection, ConnectionState
 from rivven.server.login_queue import LoginLine
 from rivven.server.response_batching import FirstAnswer
 from rivven.server.transport import PlainTransport, Transport
 from rivven.testing.authorizers import AllowAll
+from tests.unit.rights.chains import new_chain
 
 LISTENER = ListenerFacts("main", tls=False, sasl=False, advertised_host="h", advertised_port=1)
 METADATA_VERSION = 12
@@ -99,7 +99,7 @@ class Wired:
             Row(m.ApiVersionsRequest, Reach.OPEN, (Open(),), self._answer, failed=versions_failure),
         ]
         self.dispatch = dispatch or Dispatch(
-            Table(rows), Gate(AuthorizerChain({"allow": AllowAll()})), SystemClock(), Silent(), no_raw_tokens
+            Table(rows), Gate(new_chain({"allow": AllowAll()})), SystemClock(), Silent(), no_raw_tokens
         )
         core = ProtocolCore()
         self.session = Session(LISTENER, "10.0.0.1", exchange)

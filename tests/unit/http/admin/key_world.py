@@ -15,10 +15,10 @@ from rivven.keys.operations import CertificateEntry, NotFound, Rewrapped, Rewrit
 from rivven.keys.public_keys import PublicKey
 from rivven.keys.shredding.record import Erasure
 from rivven.rights.authorizer import Subject
-from rivven.rights.authorizer_chain import AuthorizerChain
 from rivven.rights.request_access import Access
 from rivven.testing.authorizers import AllowAll
 from rivven.types import Principal
+from tests.unit.rights.chains import new_chain
 
 ALICE = Principal("User", "alice")
 TOPIC_ID = UUID(int=5)
@@ -102,7 +102,7 @@ class World:
     ) -> Any:
         row = self.rows[method, f"/v1/keys{path}"]  # type: ignore[index]
         subject = Subject(ALICE, "10.0.0.1")
-        access = Access(subject, AuthorizerChain({"all": AllowAll()}))
+        access = Access(subject, new_chain({"all": AllowAll()}))
         call = AdminRequest(subject, Authenticated(ALICE), access, parameters or {}, 1, "r")
         call.query = row.query() if row.query is not None else None
         call.body = row.request(**body) if row.request is not None else None

@@ -26,6 +26,7 @@ from rivven.rights.authorizer_chain import AuthorizerChain
 from rivven.testing.authorizers import AllowAll
 from rivven.types import Principal
 from tests.shipped.pki import Pki
+from tests.unit.rights.chains import new_chain
 
 NAMES = frozenset({"localhost"})
 ALICE = "Basic " + b64encode(b"alice:correct horse").decode()
@@ -102,7 +103,7 @@ def new_admission(**options: float) -> Admission:
 
 def chain_of(*engines: Authorizer) -> AuthorizerChain:
     """A chain of these engines."""
-    return AuthorizerChain({f"engine{number}": engine for number, engine in enumerate(engines)})
+    return new_chain({f"engine{number}": engine for number, engine in enumerate(engines)})
 
 
 @dataclass(slots=True)

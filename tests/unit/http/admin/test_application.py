@@ -23,12 +23,12 @@ from rivven.http.admin.problem_details import Problem
 from rivven.http.admin.routes import AdminRequest, Input, Media, Raw, Route
 from rivven.identity.authenticator import Authenticated
 from rivven.rights.authorizer import Subject
-from rivven.rights.authorizer_chain import AuthorizerChain
 from rivven.rights.request_access import Access
 from rivven.testing.authorizers import AllowAll, DenyAll
 from rivven.types import Operation, Principal, ResourceType
 from tests.shipped.pki import Pki
 from tests.unit.http.admin.serving import ALICE, MALLORY, Answer, Served, serving
+from tests.unit.rights.chains import new_chain
 
 JSON = {"Content-Type": "application/json", "Authorization": ALICE}
 
@@ -365,11 +365,9 @@ async def test_admin_change_whose_client_disconnected_is_audited_as_such(trail: 
         target="topic:x",
     )
     subject = Subject(Principal("User", "a"), "10.0.0.1", "admin")
-    call = AdminRequest(
-        subject, Authenticated(subject.principal), Access(subject, AuthorizerChain({})), {}, 0, "1"
-    )
+    call = AdminRequest(subject, Authenticated(subject.principal), Access(subject, new_chain({})), {}, 0, "1")
     nobody = cast(RequestAuthentication, None)
-    dispatch = AdminDispatch(nobody, Gate(AuthorizerChain({}), trail), SystemClock())
+    dispatch = AdminDispatch(nobody, Gate(new_chain({}), trail), SystemClock())
     task = asyncio.create_task(dispatch.perform(row, call))
     await begun.wait()
     task.cancel()

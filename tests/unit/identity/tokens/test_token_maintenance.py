@@ -66,6 +66,7 @@ class Running:
             self.world.key,
             self.world.clock,
             self.tasks,
+            realm_of=lambda _token: "",
         )
         self.tokens.start()
         await asyncio.sleep(0)

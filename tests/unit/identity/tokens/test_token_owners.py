@@ -11,9 +11,9 @@ from rivven.features.tenants.delegated_role_admin import HeldRights
 from rivven.identity.authenticator import Credential
 from rivven.identity.tokens import token_owners
 from rivven.rights.authorizer import Action, Decision, Subject
-from rivven.rights.authorizer_chain import AuthorizerChain
 from rivven.types import AclBinding, Operation, PatternType, Permission, Principal, ResourceType
 from tests.unit.api.token_world import TokenWorld
+from tests.unit.rights.chains import new_chain
 
 CAROL = Principal("User", "idp-carol")
 
@@ -73,7 +73,7 @@ class AllButTemps:
 
 
 def test_token_lacks_a_grant_that_leaves_its_owners_group_out():
-    chain = AuthorizerChain({"own": AllButTemps()}, stamp=tuple)
+    chain = new_chain({"own": AllButTemps()}, stamp=tuple)
     read = Action(Operation.READ, ResourceType.TOPIC, "wages")
     for owner_groups, allowed in (((), True), ((("staff",), ("temps",)), False), ((("staff",),), True)):
         subject = Subject(CAROL, "10.0.0.1", owner_groups=owner_groups)

@@ -16,6 +16,7 @@ from rivven.testing.authorizers import AllowAll
 from rivven.types import Operation
 from rivven_shared.names.unknown_names import KnownNames
 from tests.unit.rights.cedar.policy_world import authorizer, user
+from tests.unit.rights.chains import new_chain
 
 
 async def no_doubts(_denied):
@@ -46,7 +47,7 @@ async def listed(chain: AuthorizerChain, **query: object) -> tuple[list[dict[str
 
 
 async def test_policies_route_lists_policies_in_order_of_their_ids(tmp_path: Path) -> None:
-    chain = AuthorizerChain({"allow": AllowAll(), "cedar": authorizer(tmp_path, POLICIES)})
+    chain = new_chain({"allow": AllowAll(), "cedar": authorizer(tmp_path, POLICIES)})
     items, more = await listed(chain)
     assert [(item["id"], item["effect"], item["line"]) for item in items] == [
         ("a", "permit", 3),
@@ -62,9 +63,9 @@ async def test_policies_route_lists_policies_in_order_of_their_ids(tmp_path: Pat
 
 
 async def test_policies_route_is_empty_when_cedar_is_not_in_the_chain() -> None:
-    assert await listed(AuthorizerChain({"allow": AllowAll()})) == ([], None)
+    assert await listed(new_chain({"allow": AllowAll()})) == ([], None)
 
 
 def test_policies_route_needs_describe_on_the_cluster() -> None:
-    [row] = routes(AuthorizerChain({}), NO_NAMES)
+    [row] = routes(new_chain({}), NO_NAMES)
     assert row.permission == Permission(Operation.DESCRIBE)

@@ -14,11 +14,11 @@ from rivven.http.admin.routes import AdminRequest
 from rivven.identity.authenticator import Authenticated, Credential
 from rivven.identity.sessions import Sessions
 from rivven.rights.authorizer import Subject
-from rivven.rights.authorizer_chain import AuthorizerChain
 from rivven.rights.request_access import Access
 from rivven.testing.authorizers import AllowAll
 from rivven.types import Operation, Principal
 from tests.unit.api.requests import LISTENER
+from tests.unit.rights.chains import new_chain
 
 ADMIN = Principal("User", "admin")
 
@@ -42,7 +42,7 @@ class World:
     async def __call__(self, method: str, session_id: str = "", **query: Any) -> Any:
         row = self.rows[method]
         subject = Subject(ADMIN, "10.0.0.1")
-        access = Access(subject, AuthorizerChain({"all": AllowAll()}))
+        access = Access(subject, new_chain({"all": AllowAll()}))
         call = AdminRequest(subject, Authenticated(ADMIN), access, {"id": session_id}, 0, "r")
         if row.query is not None:
             call.query = row.query(**query)

@@ -18,11 +18,11 @@ from rivven.identity.authenticator import Authenticated
 from rivven.identity.oidc.issuers import Issuers
 from rivven.identity.sessions import Sessions
 from rivven.rights.authorizer import Subject
-from rivven.rights.authorizer_chain import AuthorizerChain
 from rivven.rights.request_access import Access
 from rivven.testing.authorizers import AllowAll
 from rivven.types import Operation, Principal
 from tests.unit.cluster.metadata.controller import do
+from tests.unit.rights.chains import new_chain
 
 ADMIN = Principal("User", "admin")
 NOW_MS = 1_000
@@ -46,7 +46,7 @@ class World:
     async def __call__(self, method: str, entry: str = "", **body: Any) -> Any:
         row = self.rows[method]
         subject = Subject(ADMIN, "10.0.0.1")
-        access = Access(subject, AuthorizerChain({"all": AllowAll()}))
+        access = Access(subject, new_chain({"all": AllowAll()}))
         call = AdminRequest(subject, Authenticated(ADMIN), access, {"id": entry}, NOW_MS, "r")
         if row.query is not None:
             call.query = row.query()

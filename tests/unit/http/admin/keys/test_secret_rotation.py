@@ -8,9 +8,9 @@ from rivven.http.admin.routes import UNSAFE, AdminRequest
 from rivven.identity.authenticator import Authenticated
 from rivven.keys.secrets import RotatedSecret
 from rivven.rights.authorizer import Subject
-from rivven.rights.authorizer_chain import AuthorizerChain
 from rivven.rights.request_access import Access
 from rivven.types import Operation, Principal
+from tests.unit.rights.chains import new_chain
 
 
 class Secrets:
@@ -26,7 +26,7 @@ async def test_secret_rotation_route_responds_and_is_audited() -> None:
 
     [row] = routes(Secrets(), review)
     subject = Subject(Principal("User", "alice"), "10.0.0.1")
-    access = Access(subject, AuthorizerChain({}))
+    access = Access(subject, new_chain({}))
     call = AdminRequest(subject, Authenticated(subject.principal), access, {"name": "token-hash"}, 1, "r")
     answer = await row.handler(call)
     assert answer.model_dump() == {

@@ -1,0 +1,22 @@
+"""A token is refused while the check that it depends on is not attached."""
+
+from rivven.identity.authenticator import PROVIDER, Credential
+from rivven.types import Consent
+from tests.unit.identity.token_store import Store
+
+
+def test_token_of_a_bridge_is_refused_until_its_consent_can_be_checked():
+    store = Store()
+    token = store.make(consent=Consent("west", "eu-west-1", ("orders",)))
+    assert "consent" in store.refused(token.text)
+    store.authentication.consents = lambda _realm, _consent: None
+    assert store.accepted(token.text).principal.name == "alice"
+
+
+def test_token_made_for_somebody_else_is_refused_until_its_maker_can_be_checked():
+    store = Store()
+    store.authentication.origins[PROVIDER] = lambda _origin: None
+    token = store.make(origin=Credential(PROVIDER, "bob"))
+    assert "maker" in store.refused(token.text)
+    store.authentication.judge_maker = lambda _origin: None
+    assert store.accepted(token.text).principal.name == "alice"
