@@ -9,6 +9,7 @@ import stat
 import sys
 import threading
 from contextlib import nullcontext
+from functools import partial
 from pathlib import Path
 from uuid import uuid4
 
@@ -31,6 +32,34 @@ def test_log_files_are_created_with_owner_only_permissions(tmp_path: Path) -> No
     files.open(f"{tmp_path}/d/f", "new")
     assert stat.S_IMODE(os.stat(tmp_path / "d").st_mode) == 0o700
     assert stat.S_IMODE(os.stat(tmp_path / "d/f").st_mode) == 0o600
+
+
+@pytest.mark.parametrize("fails", [False, True])
+@pytest.mark.parametrize("target", ["file", "directory"])
+def test_sync_makes_the_system_call_on_its_own_file_and_never_retries_a_failure(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, target: str, fails: bool
+) -> None:
+    synced: list[int] = []
+
+    def record(fd: int) -> None:
+        synced.append(os.fstat(fd).st_ino)
+        if fails:
+            raise OSError(errno.EIO, "lost")
+
+    files = OsFiles()
+    path = str(tmp_path / target)
+    if target == "file":
+        sync = files.open(path, "create").sync
+    else:
+        files.make_directory(path)
+        sync = partial(files.sync_directory, path)
+    monkeypatch.setattr("rivven.log.files._FULLFSYNC", None)
+    monkeypatch.setattr(os, "fsync", record)
+    monkeypatch.setattr(os, "fdatasync", record, raising=False)
+    for _ in range(2):
+        with pytest.raises(OSError, match="lost") if fails else nullcontext():
+            sync()
+    assert synced == [os.stat(path).st_ino] * 2
 
 
 @pytest.mark.parametrize(("code", "falls_back"), [(errno.ENOTSUP, True), (errno.EIO, False)])

@@ -2,8 +2,12 @@
 
 from __future__ import annotations
 
+import ctypes
+import errno
+import os
 import sys
 from pathlib import Path
+from types import SimpleNamespace
 
 import pytest
 
@@ -51,3 +55,30 @@ def test_syncfs_is_not_trusted_for_partitions_on_another_disk() -> None:
         b.settle()
         assert [log.durable_end for log in logs] == [1] * SYNCFS_FROM
         assert b.directory.online
+
+
+@linux
+def test_syncfs_uses_the_watched_descriptor_and_reports_its_error_from_linux_5_8_on(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    synced: list[int] = []
+
+    def ext4(_fd: int, found: ctypes.Array[ctypes.c_char]) -> int:
+        ctypes.c_ulong.from_buffer(found).value = 0xEF53
+        return 0
+
+    def fail_after_one(fd: int) -> int:
+        synced.append(fd)
+        ctypes.set_errno(errno.EIO)
+        return 0 if len(synced) == 1 else -1
+
+    monkeypatch.setattr(ctypes, "CDLL", lambda *_, **__: SimpleNamespace(fstatfs=ext4, syncfs=fail_after_one))
+    monkeypatch.setattr("platform.release", lambda: "5.7.19")
+    assert not OsFiles().sync_all(str(tmp_path))
+    monkeypatch.setattr("platform.release", lambda: "5.8.0")
+    files = OsFiles()
+    assert files.sync_all(str(tmp_path))
+    with pytest.raises(OSError, match=os.strerror(errno.EIO)):
+        files.sync_all(str(tmp_path))
+    assert synced[0] == synced[1]
+    assert os.fstat(synced[0]).st_ino == tmp_path.stat().st_ino
