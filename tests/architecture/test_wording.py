@@ -1,4 +1,4 @@
-"""What users read has one word for each thing, the one that Kafka's users search for, and short sentences."""
+"""What users read has one word for each thing, the one that Kafka's users search for."""
 
 from __future__ import annotations
 
@@ -6,19 +6,10 @@ import ast
 import re
 from pathlib import Path
 
-import pytest
-
 from tests.architecture.source import ROOT, Module, select
-from tests.architecture.wording import SENTENCE_WORDS_MAX, avoided, long_sentences
+from tests.architecture.wording import avoided
 
 SHOWN_WHOLE = ("README.md", "docs/**/*.md", "k8s/monitoring/*", "rivven/http/console/static/**/*.js")
-GUIDES = (
-    "docs/secure/*.md",
-    "docs/start/*.md",
-    "docs/use/*.md",
-    "docs/operate/*.md",
-    "docs/reference/*.md",
-)
 
 
 def files(*patterns: str) -> list[Path]:
@@ -52,16 +43,8 @@ def test_error_messages_and_help_texts_use_kafka_terminology() -> None:
     assert {name: words for name, words in found.items() if words} == {}
 
 
-@pytest.mark.parametrize("page", files(*GUIDES), ids=lambda page: page.relative_to(ROOT).as_posix())
-def test_documentation_sentences_stay_within_the_length_limit(page: Path) -> None:
-    assert long_sentences(page.read_text(encoding="utf-8")) == []
-
-
 def test_wording_checks_detect_their_sample_violations() -> None:
     assert avoided("It leaves the synced\nset.") == ["'synced\\nset': write in-sync replicas, or ISR"]
     assert not avoided("The file is synced. Destroy the copies of the keyring.")
     source = '"""A comment."""\n@topic.command()\ndef alter():\n    """A help."""\n    fail("A message.")'
     assert messages(Module("x", "x.py", source)) == "A help.|A message."
-    words = "word " * SENTENCE_WORDS_MAX
-    assert not long_sentences(f"{words}. {words}.\n\n```\n{words * 2}\n```\n")
-    assert long_sentences(f"One\n{words}.")

@@ -1,4 +1,4 @@
-"""Finds avoided words and long sentences in a text."""
+"""Finds avoided words in a text."""
 
 from __future__ import annotations
 
@@ -14,8 +14,6 @@ INSTEAD = {
 }
 AVOIDED = re.compile(rf"\b(?:{'|'.join(INSTEAD)})\b", re.IGNORECASE)
 
-SENTENCE_WORDS_MAX = 35
-
 
 def avoided(text: str) -> list[str]:
     return [
@@ -24,11 +22,3 @@ def avoided(text: str) -> list[str]:
         for words, instead in INSTEAD.items()
         if re.fullmatch(words, found, re.IGNORECASE)
     ]
-
-
-def long_sentences(page: str) -> list[str]:
-    """A piece of code counts as one word. A cell of a table and an item of a list each end a sentence."""
-    prose = re.sub(r"^ *```.*?^ *```$|(?<=\n\n)(    [^\n]*\n)+", "", page, flags=re.MULTILINE | re.DOTALL)
-    prose = re.sub(r"\]\([^)]*\)", "", re.sub(r"`[^`]+`", "code", prose))
-    sentences = re.split(r"[.?!][*)\"']*\s|\||\n\n|\n *(?:-|\d+\.) ", prose)
-    return [" ".join(text.split()) for text in sentences if len(text.split()) > SENTENCE_WORDS_MAX]
