@@ -781,6 +781,10 @@ class LogStore:
         loaded = self.usable()
         # Recovery accepts gaps in the offsets only below the recovery point that is on the disk.
         bound = min(self.committed_end, loaded.saved_recovery_point)
+        # A log that was opened after a clean stop learns that point from its next checkpoint. Without
+        # writes, nothing else would ask for one.
+        if loaded.saved_recovery_point < min(self.recovery_point, loaded.active.base_offset):
+            self.context.checkpoints.note(self)
         if self.context.replicated:  # even after a crash, no ordinary truncation reaches a rewritten segment
             bound = min(bound, self.saved_high_watermark)
         segments = []

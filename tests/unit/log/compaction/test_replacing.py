@@ -29,6 +29,16 @@ def test_compaction_takes_only_closed_durable_segments_below_the_saved_recovery_
         assert b.log.cleanable(b.clock.ms) is None, "not compacted"
 
 
+def test_partition_without_new_writes_is_compacted_after_a_clean_restart() -> None:
+    with broker(config=CONFIG) as b:
+        _filled(b)
+        files = b.stop()
+    with broker(files=files, config=CONFIG) as b:
+        b.log.cleanable(b.clock.ms)
+        b.threads.advance(10)
+        assert b.log.cleanable(b.clock.ms) is not None
+
+
 def test_compacted_segment_is_read_in_place_of_the_segments_it_replaced() -> None:
     with broker(config=CONFIG) as b:
         _filled(b)
