@@ -17,6 +17,7 @@ extra:
 nav:
   - Overview: internals/index.md
   - DESIGN.md
+  - internals/promises.md
   - internals/formats.md
   - internals/key-providers.md
   - internals/testing.md

@@ -9,6 +9,7 @@ from __future__ import annotations
 import copy
 import errno
 import random
+from dataclasses import replace
 from uuid import UUID
 
 import pytest
@@ -17,12 +18,13 @@ from hypothesis import strategies as st
 
 from rivven.config.topic_settings import TopicConfig
 from rivven.errors import RivvenError
-from rivven.log.encryption.sealing import Sealer, SegmentHeader
+from rivven.log.encryption.sealing import SEALS_MAX, Sealer, SegmentHeader
 from rivven.log.files import Buffer
 from rivven.testing.files import CrashFiles, Fault
 from rivven.testing.segment_keys import StaticSegmentKeys
 from tests.effort import examples
 from tests.unit.log.harness import DIRECTORY, LIMITS, ROOT, TOPIC, batch_of, broker, noted_up_to
+from tests.unit.log.passing import append_in_a_pass
 
 SEALED = TopicConfig(encryption_enabled=True, segment_bytes=1000)
 
@@ -119,3 +121,43 @@ def test_log_encryption_never_uses_a_nonce_twice_with_one_key(actions: list[tupl
             files = copy.deepcopy(copies[seed % len(copies)])
             _live(files, keys, seed)
     assert keys.used
+
+
+def test_restored_copy_of_a_log_repeats_no_nonce():
+    files, keys = CrashFiles(), RecordingKeys()
+    with broker(files, config=SEALED, keys=keys) as b:
+        b.commit(batch_of(b"first"))
+    for value in (b"one", b"two"):
+        with broker(copy.deepcopy(files), config=SEALED, keys=keys) as b:
+            b.commit(batch_of(value))
+            append_in_a_pass([b.log], [batch_of(value)], b.clock.ms)
+    assert len(keys.used) == 5
+    assert len({key for key, _ in keys.used}) == 1
+
+
+def test_batches_that_the_write_queue_encrypts_together_have_different_nonces():
+    keys = RecordingKeys()
+    with broker(config=SEALED, keys=keys, limits=replace(LIMITS, thread_write_bytes=1)) as b:
+        b.commit(*(batch_of(b"%d" % number) for number in range(6)))
+        assert len(b.read_all()) == len(keys.used) == 6
+
+
+def test_bulk_appends_use_new_nonces_and_stop_at_the_limit_of_their_key():
+    keys = RecordingKeys()
+    with broker(config=SEALED, keys=keys) as b:
+        b.commit(batch_of(b"first"), batch_of(b"second"))
+        b.log.loaded.active.seals = SEALS_MAX - 3
+        in_bulk = [append_in_a_pass([b.log], [batch_of(b"%d" % n)], b.clock.ms)[1] for n in range(4)]
+        b.settle()
+    assert in_bulk == [1, 1, 1, 0]
+    assert len(keys.used) == 6
+    assert len({key for key, _ in keys.used}) == 2
+
+
+def test_bulk_append_never_encrypts_under_a_replaced_topic_key():
+    keys = RecordingKeys()
+    with broker(config=SEALED, keys=keys) as b:
+        b.commit(batch_of(b"first"), batch_of(b"second"))
+        keys.renew(TOPIC)
+        append_in_a_pass([b.log], [batch_of(b"third")], b.clock.ms)
+        assert b.log.loaded.active.sealed.topic_key_id == keys.newest(TOPIC)

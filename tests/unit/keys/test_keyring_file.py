@@ -28,9 +28,6 @@ from rivven_keys.provider import (
 )
 from tests.conformance.key_providers import CONTEXT, PLAIN, Conformance, Subject
 
-pytestmark = pytest.mark.medium
-
-
 PASSPHRASE = "correct horse battery staple"
 KEK = b"K" * 16 + b"e" * 16
 """What the entropy of some tests gives, to be looked for."""
@@ -56,6 +53,7 @@ class TestWithoutPassphrase(Conformance):
         return Subject(provider, lambda: broken_disk(files), "k9-00000000", (KEK,))
 
 
+@pytest.mark.medium
 class TestWithPassphrase(Conformance):
     @pytest.fixture
     def subject(self) -> Subject:
@@ -65,6 +63,7 @@ class TestWithPassphrase(Conformance):
         return Subject(provider, lambda: broken_disk(files), "k9-00000000", (PASSPHRASE,))
 
 
+@pytest.mark.medium
 class TestOnARealDisk(Conformance):
     @pytest.fixture
     def subject(self, private_path: Path) -> Subject:
@@ -162,6 +161,7 @@ def test_a_keyring_of_a_later_version_is_refused() -> None:
         on_disk(files).current_id("")
 
 
+@pytest.mark.medium
 def test_every_flipped_bit_of_a_keyring_is_noticed_and_nothing_is_written() -> None:
     files = CrashFiles()
     on_disk(files).create()
@@ -243,6 +243,7 @@ def test_destroyed_kek_is_overwritten_in_the_keyring_file_and_its_old_disk_block
 # -- the passphrase ------------------------------------------------------------------------------------------
 
 
+@pytest.mark.medium
 def test_keyring_with_a_passphrase_opens_only_with_that_passphrase() -> None:
     files = CrashFiles()
     made = on_disk(files, lambda: PASSPHRASE).create()
@@ -265,6 +266,7 @@ def test_a_passphrase_that_is_configured_later_seals_the_keyring() -> None:
         clear.current_id("")
 
 
+@pytest.mark.medium
 def test_a_keyring_opened_for_reading_is_neither_sealed_nor_changed() -> None:
     files = CrashFiles()
     made = on_disk(files).create()
@@ -277,6 +279,7 @@ def test_a_keyring_opened_for_reading_is_neither_sealed_nor_changed() -> None:
     assert files.content("/keyring") == before
 
 
+@pytest.mark.medium
 def test_keyring_passphrase_is_read_from_the_configured_source(
     private_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -291,6 +294,7 @@ def test_keyring_passphrase_is_read_from_the_configured_source(
     assert open_keyring(config).current_id("") == made
 
 
+@pytest.mark.medium
 def test_keyring_passphrase_is_derived_once_however_often_it_is_used(monkeypatch: pytest.MonkeyPatch) -> None:
     derive, calls = low_level.hash_secret_raw, []
 
@@ -307,6 +311,7 @@ def test_keyring_passphrase_is_derived_once_however_often_it_is_used(monkeypatch
     assert len(calls) == 1
 
 
+@pytest.mark.medium
 def test_keyring_with_absurd_passphrase_costs_is_refused() -> None:
     files = CrashFiles()
     on_disk(files, lambda: PASSPHRASE).create()
@@ -323,6 +328,7 @@ def test_keyring_with_absurd_passphrase_costs_is_refused() -> None:
 
 
 @pytest.mark.parametrize("change", ["rotate", "destroy"])
+@pytest.mark.medium
 def test_a_power_cut_at_any_step_leaves_the_old_keyring_or_the_new_one(change: str) -> None:
     reached = 0
     for seed in range(6):
