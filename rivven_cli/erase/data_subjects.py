@@ -182,10 +182,6 @@ def _read_file(name: str) -> bytes:
     return content
 
 
-def identifiers_in(content: bytes, name: str) -> list[str]:
-    return list(_identifiers_by_line(content, name).values())
-
-
 def _identifiers_by_line(content: bytes, name: str) -> dict[int, str]:
     """Reads a file that lists people to erase, and returns the identifier on each line by its number.
 

@@ -151,10 +151,6 @@ def user_key(name: str) -> str:
     return ",".join([escaped(prefix), *min(steps, steps[::-1])])
 
 
-def is_distinguished_name(text: str) -> bool:
-    return bool(_parse(text))
-
-
 def likely_name(text: str) -> str | None:
     """Returns a distinguished name as the broker would write it, or None if the text is none.
 

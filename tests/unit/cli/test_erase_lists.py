@@ -3,9 +3,14 @@
 import click
 import pytest
 
-from rivven_cli.erase.data_subjects import identifiers_in, people_of
+from rivven_cli.erase.data_subjects import people_of
 from rivven_cli.exits import Exit
 from rivven_cli.main import run
+
+
+def read_list(folder, content):
+    (folder / "list").write_bytes(content)
+    return people_of([f"@{folder / 'list'}"], [], [], []).identifiers
 
 
 @pytest.mark.parametrize(
@@ -18,8 +23,8 @@ from rivven_cli.main import run
         '="4711";;\n;;\n""\n"Zoë Day",\t\n'.encode(),
     ],
 )
-def test_erase_command_reads_identifier_lists_in_common_file_formats(content):
-    assert identifiers_in(content, "list") == ["4711", "Zoë Day"]
+def test_erase_command_reads_identifier_lists_in_common_file_formats(tmp_path, content):
+    assert read_list(tmp_path, content) == {"4711", "Zoë Day"}
 
 
 @pytest.mark.parametrize(
@@ -36,9 +41,9 @@ def test_erase_command_reads_identifier_lists_in_common_file_formats(content):
         ("Zoë".encode("latin-1"), "not UTF-8"),
     ],
 )
-def test_erase_command_refuses_an_ambiguous_identifier_list(content, why):
+def test_erase_command_refuses_an_ambiguous_identifier_list(tmp_path, content, why):
     with pytest.raises(click.UsageError, match=why):
-        identifiers_in(content, "list")
+        read_list(tmp_path, content)
 
 
 def test_erase_command_unescapes_quotes_and_at_signs_in_identifiers(tmp_path):
