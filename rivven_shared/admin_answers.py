@@ -262,7 +262,7 @@ class ComparedReplica(TypedDict):
 class ConfigCheck(TypedDict):
     problems: list[ConfigFinding]
     warnings: list[ConfigWarning]
-    down_nodes: NotRequired[list[int]]
+    down_nodes: list[int]
 
 
 class ConfigFinding(TypedDict):
@@ -485,9 +485,9 @@ class ExplainAnswer(TypedDict):
     principal: str
     realm: NotRequired[str]
     groups: list[str]
-    deny_only_groups: NotRequired[list[str]]
-    groups_unknown: NotRequired[str]
-    refused_by_provider: NotRequired[bool]
+    deny_only_groups: list[str]
+    groups_unknown: str
+    refused_by_provider: bool
     roles: list[str]
     scope: list[str] | None
     disabled: bool
@@ -730,7 +730,7 @@ class KnownNamesInfo(TypedDict):
     realm: str
     left_out: list[str]
     warnings: list[str]
-    looked_up: NotRequired[dict[str, str]]
+    looked_up: dict[str, str]
 
 
 class KnownTrail(TypedDict):
@@ -1455,9 +1455,9 @@ class ShowAnswer(TypedDict):
     principal: str
     realm: NotRequired[str]
     groups: list[str]
-    deny_only_groups: NotRequired[list[str]]
-    groups_unknown: NotRequired[str]
-    refused_by_provider: NotRequired[bool]
+    deny_only_groups: list[str]
+    groups_unknown: str
+    refused_by_provider: bool
     roles: list[str]
     scope: list[str] | None
     disabled: bool
@@ -1491,7 +1491,7 @@ class SourceInfo(TypedDict):
     snapshot_rows: int | None
     snapshot_estimated_rows: int | None
     snapshot_tables_left: int | None
-    stopped_tables: NotRequired[int | None]
+    stopped_tables: int | None
     runner: str
     reported_at_ms: int
 
@@ -1665,7 +1665,7 @@ class TopicMasks(TypedDict):
     on_read: bool
     on_write: bool
     on_detection: bool
-    write_mask_removed_ms: NotRequired[int | None]
+    write_mask_removed_ms: int | None
     compacted: bool
     erased: bool
     erasable: bool

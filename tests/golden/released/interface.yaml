@@ -1,4 +1,4 @@
-# What programs and people rely on, as released with 409de0c4: an entry may join, none may leave.
+# What programs and people rely on, as released with 1cd84a0e: an entry may join, none may leave.
 
 commands:
   rivven: --admin-url --bootstrap-server --command-config --namespace --profile --tenant --timeout --version
@@ -177,8 +177,8 @@ commands:
     --admin-url --bootstrap-server --command-config --namespace --output --profile --tenant --timeout -o
   cluster join: --config --data-dir --processes --ready-file members
   cluster rebalance: >-
-    --admin-url --at-once --bootstrap-server --command-config --dry-run --namespace --output --profile
-    --tenant --throttle --timeout --within --yes -o -y
+    --admin-url --at-once --bootstrap-server --command-config --dry-run --min-replicas --namespace --output
+    --profile --tenant --throttle --timeout --within --yes -o -y
   cluster recover: --config --data-dir --dry-run --output --yes -o -y
   cluster remove: >-
     --admin-url --bootstrap-server --command-config --dry-run --force --namespace --output --profile
@@ -187,14 +187,15 @@ commands:
     --admin-url --bootstrap-server --command-config --dry-run --force --namespace --output --profile --tenant
     --timeout --yes -o -y node
   cluster restore: >-
-    --accept-shorter-defaults --config --data-dir --dry-run --force --keyring --output --rehearse --without -o
+    --accept-shorter-defaults --config --data-dir --disk-copy --dry-run --force --keyring --output --rehearse
+    --without -o
   cluster secret: --id-of --output -o
   cluster shrink: >-
     --admin-url --bootstrap-server --command-config --dry-run --if-exists --if-installed --namespace --output
     --profile --save-trail --tenant --timeout --to --within --yes -o -y
   cluster status: >-
     --admin-url --bootstrap-server --command-config --namespace --no-restart-check --no-wait --nodes --output
-    --profile --tenant --timeout --wait --within -o
+    --profile --tenant --thorough --timeout --wait --within -o
   cluster upgrade: >-
     --admin-url --bootstrap-server --command-config --dry-run --namespace --output --profile --tenant
     --timeout --yes -o -y
@@ -718,7 +719,10 @@ commands:
   erase reapply: >-
     --admin-url --bootstrap-server --command-config --dead-letters --dry-run --namespace --no-dead-letters
     --no-writes-since-restore --output --profile --public-key --tenant --timeout --yes -o -y certificates
-  setup: --ca --certificate --key --name --out --output --use -o hosts
+  setup: >-
+    --add --apply --backup --backup-credentials --ca --certificate --from --key --keyring --name --out
+    --output --passphrase-file --pki --provider-key --rack --renew --replace --restore --rotate-secret
+    --same-disk --use -o hosts
   transform describe: >-
     --admin-url --bootstrap-server --command-config --namespace --output --profile --tenant --timeout -o name
   auth try-login: --config --look-up --output --password-file -o name
@@ -726,7 +730,8 @@ commands:
     --admin-url --bootstrap-server --command-config --dry-run --namespace --output --profile --set --tenant
     --timeout --unset --yes -o -y
   cluster check-restart: >-
-    --admin-url --bootstrap-server --command-config --namespace --output --profile --tenant --timeout -o
+    --admin-url --bootstrap-server --command-config --losses-only --namespace --output --profile --tenant
+    --timeout -o
   cluster check-secret: >-
     --accepts --admin-url --bootstrap-server --command-config --namespace --output --profile --refuses
     --tenant --timeout --uses --within -o
@@ -746,6 +751,13 @@ commands:
   audit save: >-
     --admin-url --bootstrap-server --command-config --from --key --namespace --node --output --profile
     --tenant --timeout -o directory
+  profile refresh: >-
+    --admin-url --bootstrap-server --command-config --dry-run --namespace --output --profile --tenant
+    --timeout -o name
+  auth clear-refusals: >-
+    --admin-url --bootstrap-server --command-config --namespace --output --profile --tenant --timeout -o name
+  remote import-folder: --config --data-dir --output -o folder
+  remote init-folder: --config --data-dir --output --same-disk -o folder
 
 exit_codes: {OK: 0, FAILED: 1, USAGE: 2, CONFIG: 3, ADDRESS: 4, DATA_DIRECTORY: 5, NO_CREDENTIALS: 6,
   STORAGE: 7, KEYS: 8, UNFINISHED: 9, UNREACHABLE: 10, AUTHENTICATION: 11, DENIED: 12, NOT_FOUND: 13,
@@ -924,6 +936,9 @@ routes:
   /v1/cluster/secret-check: GET
   /v1/cluster/shared-secrets/rotate: POST
   /v1/rules/warnings: GET
+  /v1/findings: GET
+  /v1/topics/{topic}/affected-jobs: GET
+  /v1/users/{name}/clear-refusals: POST
 
 answers:
   AccessToken: access_token expires_in issued_token_type scope token_type
@@ -947,7 +962,7 @@ answers:
   CaveatsInfo: copies doubts places search_again undecodable
   ChangeEffect: kind records target text
   ChangedBrokerSettings: effects hidden
-  ChangedMembers: changed unheard_nodes
+  ChangedMembers: changed unheard_nodes warnings
   ChangedRole: description name permissions remaining source unheard_nodes where
   ChangedUser: >-
     acts_as_super_user enabled groups mechanisms name roles source super_user unheard_nodes warnings
@@ -958,7 +973,7 @@ answers:
     nodes offline partitions quorum rehearsal replicas_max shared_addresses stalled started_at_ms stranded
     syncs under_replicated version voters weak_racks whole
   ComparedReplica: end epoch in_sync loses node start state
-  ConfigCheck: problems warnings
+  ConfigCheck: down_nodes problems warnings
   ConfigFinding: key kind next nodes problem
   ConfigWarning: kind next nodes problem
   ConsentInfo: >-
@@ -988,9 +1003,12 @@ answers:
   ErasuresCertificateInfo: completed_by completes finished_at id problem state topic
   Events: items newest next searched_to
   ExchangedToken: access_token expires_in felix_token issued_token_type scope token_type
-  ExpiryInfo: due_at_ms effect ends_at_ms kind name node_ids state subject tenant token_id
+  ExpiryInfo: >-
+    due_at_ms effect ends_at_ms kind missing_hosts name node_ids state subject tenant token_id unusable
   ExpiryReport: items now_ms unknown
-  ExplainAnswer: action address allowed disabled groups operations principal realm resource roles scope
+  ExplainAnswer: >-
+    action address allowed deny_only_groups disabled groups groups_unknown operations principal realm
+    refused_by_provider resource roles scope
   ExportInfo: created_ms to topic unheard_nodes unmask
   ExposedToken: id kind tenant
   ExposedTokens: items next
@@ -1022,8 +1040,8 @@ answers:
   KeyringsInfo: items
   KeysInfo: keys newest_percent plain_bytes plain_segments provider running
   KnownNamesInfo: >-
-    complete granted group_prefixes groups left_out realm roles subject_prefixes super_users tenants topics
-    user_prefixes users warnings
+    complete granted group_prefixes groups left_out looked_up realm roles subject_prefixes super_users tenants
+    topics user_prefixes users warnings
   KnownTrail: hash member node saved_in sequence since state unsaved until
   KnownTrails: cluster_id index items
   LagCause: advice command kind text
@@ -1093,11 +1111,11 @@ answers:
   RemoteFinding: detail key problem topic
   RemotePlace: offset partition topic_id
   RemoteStatus: >-
-    age_seconds backup backup_partitions checked_ms cluster_id complete_ms damage damaged_objects
-    excluded_topics faults generation interval_seconds keks key_stores metadata_ms node nodes_without_check
-    partitions problem rehearsal remote_bytes saved_keks uploaded_ms waiting_bytes
+    age_seconds backup backup_folder backup_partitions checked_ms cluster_id complete_ms damage
+    damaged_objects excluded_topics faults generation interval_seconds keks key_stores metadata_ms node
+    nodes_without_check partitions problem rehearsal remote_bytes saved_keks uploaded_ms waiting_bytes
   RemoteVerified: bytes findings next objects unauthenticated unlisted
-  RestartReason: hint reason unreachable
+  RestartReason: hint may_lose reason unreachable
   RestartVerdicts: no_objection nodes
   RestoredTopic: dropped_rules gains id partitions refusal topic warnings
   RevisionInfo: added at_ms changed principal removed restores revision rules
@@ -1107,17 +1125,17 @@ answers:
   RevocationMatches: left_out matches warnings
   RevocationWarning: id name warning
   RevocationWarnings: complete warnings
-  RevokedMembers: changed remaining unheard_nodes
+  RevokedMembers: changed remaining unheard_nodes warnings
   RewrappedInfo: finished retirable rewrapped unchanged warning
   RoleInfo: description name permissions source unheard_nodes where
   RoleSources: references remaining
   RotatedInfo: effect key key_id older_topic_keys previous_key_id
-  RotatedSecretInfo: kept key_id name
+  RotatedSecretInfo: kept key_id name warnings
   RuleDocument: config name topics type
   RuleWarning: cure topic warning
   RuleWarnings: unchecked warnings
   RulesChanged: added changed dry_run left_out lifted removed revision unheard_nodes warnings
-  RulesInForce: revision rules
+  RulesInForce: configured hidden_subjects revision rules
   RulesTried: masked_by notes records rules
   RunnerAssignments: items
   ScanStep: findings masked next records unread
@@ -1128,12 +1146,14 @@ answers:
     principal realm token_id
   SharedAddressInfo: address nodes
   SharedSecretOutcome: cost name next problem risk state
-  ShowAnswer: complete disabled effects groups left_out namespaces not_listed principal realm roles scope
+  ShowAnswer: >-
+    complete deny_only_groups disabled effects groups groups_unknown left_out namespaces not_listed principal
+    realm refused_by_provider roles scope
   SigningKeyInfo: generation kid unheard_nodes
   SourceAccessInfo: acls quotas warnings
   SourceInfo: >-
     lag_bytes lag_seconds name reason reported_at_ms runner snapshot_estimated_rows snapshot_rows
-    snapshot_table snapshot_tables_left state waits_for
+    snapshot_table snapshot_tables_left state stopped_tables waits_for
   SpaceInfo: bound_bytes compressed daily_bytes stored_bytes warning
   StartedOverInfo: effect topic topic_key
   StoredPii: count field pattern severity
@@ -1150,14 +1170,16 @@ answers:
   TenantUsage: name namespaces quotas used
   TokenInfo: >-
     allowed_cidrs creator derived_from expires_at_ms id issued_at_ms last_used_at_ms last_used_from
-    max_expires_at_ms may_escape_denials name namespace old_secret_until_ms owner owner_groups renewers
-    revoked_at_ms scope state unheard_nodes version
-  TokenSecret: info kafka_password token unheard_nodes warning
+    max_expires_at_ms may_escape_denials name namespace old_secret_until_ms owner owner_groups refused
+    renewers revoked_at_ms scope state unheard_nodes version
+  TokenSecret: info kafka_password owner_warning token unheard_nodes warning
   TopicDescription: exported_to internal mirror name partitions records replication_factor settings size_bytes
   TopicKeysInfo: >-
     bytes encrypted keks key_name may_hold_plain newest_percent plain_bytes plain_objects plain_segments
     plaintext_history problem reencrypting remote_keys segments topic topic_id topic_key topic_keys
-  TopicMasks: columns compacted erasable erased on_detection on_read on_write untrimmed_since_ms
+  TopicMasks: >-
+    columns compacted erasable erased key_form on_detection on_read on_write untrimmed_since_ms
+    write_mask_removed_ms
   TopicTiers: partitions
   TrailCoverage: all_tokens complete_until connected events next_sequence nodes tenant
   TrailKey: key_id node pem
@@ -1178,7 +1200,7 @@ answers:
   Unheard: unheard_nodes
   UnknownExpiry: node_id reason
   UserInfo: acts_as_super_user enabled groups mechanisms name roles source super_user unheard_nodes
-  UserRights: lockouts references rights tokens
+  UserRights: after_deletion lockouts references rights tokens
   VerdictInfo: engine reason rule verdict
   Verification: checkpoints dropped_events files findings head lines removed whole
   WasmKeyInfo: cluster_id key_id pem realm successions
@@ -1190,6 +1212,11 @@ answers:
   WhoCanAnswer: action address complete exported_to holders left_out resource
   WriteShown: masked refused stored warnings
   WrittenPii: action count field last_ms pattern principal rule severity topic
+  AffectedJobsRow: delayed finished group incomplete outlasting partition retrying running waiting
+  AffectedQueues: incomplete partitions
+  ClearedRefusals: cleared nodes silent_nodes
+  HealthFinding: area code exit_code nodes remedy severity subject text unhealthy
+  HealthReport: findings healthy
 
 configuration: >-
   admin.advertised_url admin.allowed_cidrs admin.bind admin.console admin.enabled admin.forwarded_header
@@ -1281,19 +1308,20 @@ configuration: >-
   max.compaction.lag.ms max.connection.creation.rate max.connections max.connections.per.ip
   max.decompressed.message.bytes max.message.bytes max.producer.ids.per.partition message.max.bytes
   message.timestamp.after.max.ms message.timestamp.before.max.ms message.timestamp.type metrics.bind
-  metrics.enabled min.cleanable.dirty.ratio min.compaction.lag.ms min.insync.replicas node.id node.rack
-  num.partitions offset.metadata.max.bytes offsets.retention.check.interval.ms offsets.retention.minutes
-  offsets.topic.num.partitions preallocate processes.count processes.keys processes.peer_port
-  processes.port_step processes.previous_keys producer.id.expiration.check.interval.ms
+  metrics.enabled min.cleanable.dirty.ratio min.compaction.lag.ms min.insync.replicas node.cluster_id_file
+  node.id node.rack num.partitions offset.metadata.max.bytes offsets.retention.check.interval.ms
+  offsets.retention.minutes offsets.topic.num.partitions preallocate processes.count processes.keys
+  processes.peer_port processes.port_step processes.previous_keys producer.id.expiration.check.interval.ms
   producer.id.expiration.ms queued.max.request.bytes rate_limiting.enabled rate_limiting.global.burst
   rate_limiting.global.requests_per_second rate_limiting.per_client.burst
   rate_limiting.per_client.requests_per_second rate_limiting.per_topic.burst
   rate_limiting.per_topic.requests_per_second remote.copy.lag.bytes remote.copy.lag.ms remote.log.copy.disable
   remote.log.delete.on.disable remote.log.storage.system.enable remote.storage.enable replica.lag.time.max.ms
-  restart_check_interval_secs retention.bytes retention.ms sasl.server.max.receive.size schema_registry.bind
-  schema_registry.names security.ip_allowlist.cidrs security.ip_allowlist.enabled segment.bytes
-  segment.index.bytes segment.jitter.ms segment.ms server.tls.ca_path server.tls.cert_path
-  server.tls.certificates server.tls.certificates[].cert_path server.tls.certificates[].key_password
+  rest.allowed_origins rest.bind rest.enabled rest.names restart_check_interval_secs retention.bytes
+  retention.ms sasl.server.max.receive.size schema_registry.bind schema_registry.names
+  security.ip_allowlist.cidrs security.ip_allowlist.enabled segment.bytes segment.index.bytes
+  segment.jitter.ms segment.ms server.tls.ca_path server.tls.cert_path server.tls.certificates
+  server.tls.certificates[].cert_path server.tls.certificates[].key_password
   server.tls.certificates[].key_path server.tls.ciphers server.tls.client_auth server.tls.crl_expired
   server.tls.crl_path server.tls.enabled server.tls.key_password server.tls.key_path server.tls.min_version
   server.tls.sni server.tls.sni.NAME.cert_path server.tls.sni.NAME.key_password server.tls.sni.NAME.key_path
@@ -1337,17 +1365,17 @@ configuration: >-
   storage.encryption.vault.timeout_secs storage.erasure_bytes_per_second storage.remote.access_key_id
   storage.remote.allow_http storage.remote.backup storage.remote.backup_interval storage.remote.bucket
   storage.remote.ca_path storage.remote.cache_bytes storage.remote.endpoint_url storage.remote.external_id
-  storage.remote.prefix storage.remote.region storage.remote.role_arn storage.remote.secret_access_key
-  storage.remote.timeout_secs streams.acceptable.recovery.lag streams.assignment.interval.ms
-  streams.assignor.name streams.assignor.offload.enable streams.heartbeat.interval.ms
-  streams.initial.rebalance.delay.ms streams.num.standby.replicas streams.num.warmup.replicas
-  streams.rack.aware.assignment.tags streams.session.timeout.ms streams.task.offset.interval.ms
-  tenants.issuer_networks tenants.policy_dir tenants.topic_limits tenants.topic_limits.NAME.max
-  tenants.topic_limits.NAME.min tracing.endpoint tracing.sample_ratio transaction.max.timeout.ms
-  transaction.state.log.num.partitions transactional.id.expiration.ms transactional.ids.max.bytes
-  unclean.leader.election.enable validation.headers.max_count validation.headers.max_key_size
-  validation.headers.max_value_size validation.key.max_size validation.key.required
-  validation.topic_name.max_length validation.topic_name.pattern
+  storage.remote.folder storage.remote.prefix storage.remote.region storage.remote.role_arn
+  storage.remote.secret_access_key storage.remote.timeout_secs streams.acceptable.recovery.lag
+  streams.assignment.interval.ms streams.assignor.name streams.assignor.offload.enable
+  streams.heartbeat.interval.ms streams.initial.rebalance.delay.ms streams.num.standby.replicas
+  streams.num.warmup.replicas streams.rack.aware.assignment.tags streams.session.timeout.ms
+  streams.task.offset.interval.ms tenants.issuer_networks tenants.policy_dir tenants.topic_limits
+  tenants.topic_limits.NAME.max tenants.topic_limits.NAME.min tracing.endpoint tracing.sample_ratio
+  transaction.max.timeout.ms transaction.state.log.num.partitions transactional.id.expiration.ms
+  transactional.ids.max.bytes unclean.leader.election.enable validation.headers.max_count
+  validation.headers.max_key_size validation.headers.max_value_size validation.key.max_size
+  validation.key.required validation.topic_name.max_length validation.topic_name.pattern
 
 names:
   rivven.audit.chain: AUDIT Chain GENESIS Head Line SIGNED_PREFIX line_hash split_signature with_signature
@@ -1362,10 +1390,10 @@ names:
   rivven.plugins: >-
     AclSource Action AuditEvent AuditSink AuthContext Authenticated Authenticator AuthenticatorFactory
     Authorizer AuthorizerFactory AuthorizerSettings Challenge Credentials Decision Deferred Destruction
-    Entropy Identity KekInfo KekState KeyGone KeyLifecycle KeyMismatch KeyProvider KeyProviderError KeyRefused
-    Line Opened Operation PasswordProvider PluginSettings Principal ProviderAnswer ProviderUnavailable Refused
-    Rejected ResourceType Secret SinkBroken SinkFailed Step Subject Unavailable UserLookup Verdict WrappedKey
-    associated_data report_step
+    Entropy GroupLookup Identity KekInfo KekState KeyGone KeyLifecycle KeyMismatch KeyProvider
+    KeyProviderError KeyRefused Line Opened Operation PasswordProvider PluginSettings Principal
+    ProviderAccount ProviderAnswer ProviderUnavailable Refused Rejected ResourceType Secret SinkBroken
+    SinkFailed Step Subject Unavailable UserLookup Verdict WrappedKey associated_data report_step
   rivven.security.authn.authenticator: >-
     AuthContext Authenticated Authenticator CERTIFICATE_MECHANISM Challenge Credential Credentials Deferred
     NO_CREDENTIAL Rejected TRANSFORM
@@ -1397,7 +1425,7 @@ names:
     TEXT TLS Transaction Unavailable Worker find_profile settings_for
   rivven_client.payloads: PayloadDamaged PayloadError PayloadNotSealed PayloadRefused Payloads
   rivven_client.sync: Admin Cache Consumer PipelinedClient Producer ResilientClient Worker
-  rivven_client.taskiq: RivvenBroker UnknownTask
+  rivven_client.taskiq: NotAcknowledged RivvenBroker UnknownTask
   rivven_keys.keyring_file: >-
     CLIENT_PACKAGES KEYRING_NAME KEY_BYTES KeyringAway KeyringFile MAGIC NONCE_BYTES PLAIN_BYTES_MAX
     SALT_BYTES SEALED TAG_BYTES keyring_at
