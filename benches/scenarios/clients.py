@@ -24,10 +24,10 @@ from benches.harness import client_turns as turns
 from benches.harness.checkouts import ROOT
 from benches.harness.report import Report, number, table
 from rivven.testing import Broker
-from tests.shipped.earlier import SIXTH_RELEASE, export
+from tests.shipped.earlier import SEVENTH_RELEASE, SIXTH_RELEASE, export
 
 OURS, FOR_PRODUCERS, FOR_CONSUMERS = "this checkout", "0.6.0", "0.7.0"
-RELEASES = {FOR_PRODUCERS: SIXTH_RELEASE, FOR_CONSUMERS: "409de0c4"}
+RELEASES = {FOR_PRODUCERS: SIXTH_RELEASE, FOR_CONSUMERS: SEVENTH_RELEASE}
 """The releases whose rates the producers and the consumers must keep, with their commits."""
 
 SENT, CONFIRMED, READ = 50_000, 500, 150_000

@@ -14,7 +14,7 @@ from tests.conformance.web import web_of
 from tests.console.visitor import Visitor
 from tests.features.dead_letters.queues import put
 from tests.shipped.broker import ShippedBroker
-from tests.shipped.earlier import RELEASED, program_of
+from tests.shipped.earlier import SEVENTH_RELEASE, program_of
 from tests.shipped.tenants import api_of, make_tenant
 from tests.shipped.waiting import until
 from tests.shipped.workers import login_of, working
@@ -177,9 +177,9 @@ def test_without_the_admin_api_the_preview_says_that_jobs_are_not_counted(broker
     assert "is not fully known" in told.err and '"lost_jobs": null' in told.out
 
 
-def test_released_broker_cannot_count_jobs_and_the_preview_says_so(tmp_path):
+def test_broker_of_0_7_0_cannot_count_jobs_and_the_preview_says_so(tmp_path):
     broker = ShippedBroker(tmp_path / "broker", settings={"offsets.topic.num.partitions": 1})
-    broker.program = program_of(RELEASED, tmp_path)
+    broker.program = program_of(SEVENTH_RELEASE, tmp_path)
     with broker, Client(broker.connection()) as wire:
         rivven = Terminal(broker)
         rivven("queue create mails")

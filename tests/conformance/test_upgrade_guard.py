@@ -5,7 +5,7 @@ import pytest
 from rivven_cli.exits import Exit
 from tests.conformance.key_sites import KeySite, at_keyring
 from tests.shipped.command import RIVVEN
-from tests.shipped.earlier import RELEASED, program_of
+from tests.shipped.earlier import SEVENTH_RELEASE, program_of
 from tests.shipped.restarts import checked, command
 
 pytestmark = pytest.mark.slow
@@ -13,11 +13,13 @@ pytestmark = pytest.mark.slow
 GUARD = "cluster check-restart --losses-only"
 
 
-@pytest.fixture(scope="module", params=["this version", pytest.param(RELEASED, marks=pytest.mark.nightly)])
+@pytest.fixture(
+    scope="module", params=["this version", pytest.param(SEVENTH_RELEASE, marks=pytest.mark.nightly)]
+)
 def running(request, tmp_path_factory):
     site = KeySite(tmp_path_factory.mktemp("guard"), at_keyring())
-    if request.param == RELEASED:
-        site.broker.program = program_of(RELEASED, site.directory)
+    if request.param == SEVENTH_RELEASE:
+        site.broker.program = program_of(SEVENTH_RELEASE, site.directory)
     with site:
         site.create("orders")
         yield site

@@ -17,7 +17,7 @@ from tests.connect.postgres import Postgres
 from tests.connect.shop import Shop, line_of
 from tests.features.transforms.runners import CommittedReader, Runner
 from tests.shipped.connection import Account
-from tests.shipped.earlier import RELEASED, program_of
+from tests.shipped.earlier import SEVENTH_RELEASE, program_of
 from tests.shipped.plain_logins import PlainLoginBroker
 from tests.shipped.tenants import admin_of
 from tests.shipped.waiting import until
@@ -373,14 +373,14 @@ def test_without_snapshots_a_rewrite_or_new_topic_is_named_and_a_new_mask_stops_
 
 
 @pytest.mark.nightly
-def test_position_of_the_release_opens_with_snapshots_only_of_changed_tables(shop, tmp_path):
+def test_position_of_0_7_0_opens_with_snapshots_only_of_changed_tables(shop, tmp_path):
     others = ("emptied", "retyped", "masked")
     shop.sql("create table emptied (id int primary key); insert into emptied values (1)")
     shop.sql("create table retyped (id int primary key, at time(3)); insert into retyped values (1, '0:0:1')")
     shop.sql("create table masked (mail text primary key); insert into masked values ('a')")
     config = shop.postgres.source_config(shop.name, ["orders", *others])
     block = {"connector": "postgres-cdc", "config": config}
-    released = program_of(RELEASED, tmp_path)
+    released = program_of(SEVENTH_RELEASE, tmp_path)
 
     def run_release(folder):
         with Runner(shop.broker, tmp_path / folder, program=released, sources={shop.name: block}) as runner:

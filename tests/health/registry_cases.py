@@ -5,7 +5,7 @@ from tests.health import sample_checks
 from tests.health.stage import findings_of, proves
 from tests.shipped.broker import RIVVEN, ShippedBroker
 from tests.shipped.cluster import ShippedCluster
-from tests.shipped.earlier import RELEASED, program_of
+from tests.shipped.earlier import SEVENTH_RELEASE, program_of
 
 
 @proves("CHECK_FAILED")
@@ -33,9 +33,9 @@ def node_without_own_checks(stage):
 
 
 @proves("NODE_TOO_OLD", cluster=True)
-def node_of_the_last_release(stage):
+def node_of_0_7_0(stage):
     cluster = ShippedCluster(stage.directory, 2, extra=QUICK_LOGINS)
-    cluster[2].program = program_of(RELEASED, stage.directory)
+    cluster[2].program = program_of(SEVENTH_RELEASE, stage.directory)
     with cluster:
         [finding] = stage.see(cluster[1])
         assert (finding.nodes, finding.unhealthy) == ((2,), False)

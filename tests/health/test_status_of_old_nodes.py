@@ -4,13 +4,13 @@ import pytest
 
 from tests.cli.in_process import QUICK_LOGINS, Terminal
 from tests.shipped.broker import FAST_SETTINGS, ShippedBroker
-from tests.shipped.earlier import RELEASED, program_of
+from tests.shipped.earlier import SEVENTH_RELEASE, program_of
 
 
 @pytest.mark.slow
-def test_views_of_the_last_release_give_the_same_codes(tmp_path):
+def test_views_of_0_7_0_give_the_same_codes(tmp_path):
     broker = ShippedBroker(tmp_path / "broker", extra=QUICK_LOGINS)
-    broker.program = program_of(RELEASED, tmp_path)
+    broker.program = program_of(SEVENTH_RELEASE, tmp_path)
     with broker.unharmed():
         rivven = Terminal(broker)
 

@@ -9,8 +9,10 @@ from pathlib import Path
 
 import pytest
 
-RELEASED = "409de0c4"
-"""0.7.0, which knows cluster level 11."""
+RELEASED = "1cd84a0e"
+"""0.8.0, which knows cluster level 11."""
+SEVENTH_RELEASE = "409de0c4"
+"""0.7.0, which also knows cluster level 11: no findings, records over HTTP or backup folders."""
 SIXTH_RELEASE = "f9bf25dd"
 """0.6.0, which knows cluster level 10: no restart check, conditional requests or address ranges."""
 FIFTH_RELEASE = "baa3ebb4"

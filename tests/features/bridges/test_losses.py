@@ -22,7 +22,7 @@ from tests.features.bridges.following import PAGE, fill, numbered, until_told
 from tests.features.bridges.sites import PATIENT, Site, told_to_bridge
 from tests.shipped.broker import FOR_EARLIER_COMMITS, ShippedBroker
 from tests.shipped.cluster import ShippedCluster
-from tests.shipped.earlier import RELEASED, program_of
+from tests.shipped.earlier import SEVENTH_RELEASE, program_of
 from tests.shipped.registry import RegistryHttp, record, user_with
 from tests.shipped.tenants import api_of, make_tenant
 
@@ -392,7 +392,7 @@ def test_new_schema_at_the_source_is_no_problem_of_the_bridge(source, target):
 @pytest.mark.nightly
 def test_source_of_0_7_0_is_asked_about_patterns_and_what_it_cannot_tell_is_listed(target, tmp_path):
     broker = ShippedBroker(tmp_path / "old", settings=FOR_EARLIER_COMMITS)
-    broker.program = program_of(RELEASED, tmp_path)
+    broker.program = program_of(SEVENTH_RELEASE, tmp_path)
     broker.init()
     with broker, RegistryHttp(broker) as registry:
         old, rivven = Site(broker), Terminal(target.node)

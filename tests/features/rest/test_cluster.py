@@ -18,7 +18,7 @@ from tests.conformance.web import Web, web_of
 from tests.interop.reference import Reference
 from tests.seeds import seeds
 from tests.shipped.cluster import ShippedCluster
-from tests.shipped.earlier import RELEASED, program_of
+from tests.shipped.earlier import SEVENTH_RELEASE, program_of
 
 pytestmark = [pytest.mark.cluster, pytest.mark.slow]
 
@@ -223,9 +223,9 @@ def test_readers_by_cursor_get_each_stored_record_once_and_in_order_despite_kill
 
 
 @pytest.mark.nightly
-def test_new_node_writes_and_reads_at_a_leader_of_the_last_release(tmp_path):
+def test_new_node_writes_and_reads_at_a_leader_of_0_7_0(tmp_path):
     cluster = ShippedCluster(tmp_path)
-    cluster[1].program = program_of(RELEASED, tmp_path)
+    cluster[1].program = program_of(SEVENTH_RELEASE, tmp_path)
     with cluster:
         cluster.create_topic(replicas=[[1, 2, 3], [3, 1, 2]], name=TOPIC)
         assert cluster.leader(TOPIC) == 1

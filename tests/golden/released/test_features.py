@@ -19,6 +19,7 @@ from tests.shipped.earlier import (
     FIFTH_RELEASE,
     FOURTH_RELEASE,
     RELEASED,
+    SEVENTH_RELEASE,
     SIXTH_RELEASE,
     THIRD_RELEASE,
     program_of,
@@ -31,6 +32,7 @@ pytestmark = [pytest.mark.cluster, pytest.mark.slow, pytest.mark.timeout(400)]
 @pytest.fixture(
     params=[
         RELEASED,
+        pytest.param(SEVENTH_RELEASE, marks=pytest.mark.nightly),
         pytest.param(SIXTH_RELEASE, marks=pytest.mark.nightly),
         pytest.param(FIFTH_RELEASE, marks=pytest.mark.nightly),
         pytest.param(FOURTH_RELEASE, marks=pytest.mark.nightly),

@@ -21,6 +21,7 @@ from tests.shipped.earlier import (
     FOURTH_RELEASE,
     RELEASED,
     SECOND_RELEASE,
+    SEVENTH_RELEASE,
     SIXTH_RELEASE,
     THIRD_RELEASE,
 )
@@ -36,7 +37,15 @@ ARCHIVES = [
         id=f"{commit}-{kind}",
         marks=[pytest.mark.cluster] * (kind != "one-killed") + [pytest.mark.nightly] * (commit != RELEASED),
     )
-    for commit in (RELEASED, SIXTH_RELEASE, FIFTH_RELEASE, FOURTH_RELEASE, THIRD_RELEASE, SECOND_RELEASE)
+    for commit in (
+        RELEASED,
+        SEVENTH_RELEASE,
+        SIXTH_RELEASE,
+        FIFTH_RELEASE,
+        FOURTH_RELEASE,
+        THIRD_RELEASE,
+        SECOND_RELEASE,
+    )
     for kind in KINDS
 ]
 since_409de0c4 = pytest.mark.parametrize("site", ARCHIVES[: -5 * len(KINDS)], indirect=True, scope="module")

@@ -1,0 +1,28 @@
+"""A backup folder that a release has written can be restored. See `backup_folder.py`."""
+
+import json
+import tarfile
+
+import pytest
+
+from tests.features.tiered_storage.backups import ORDERS, restore, wait_for_backup
+from tests.features.tiered_storage.tiered import consume, produce
+from tests.golden.released.backup_folder import configured
+from tests.golden.released.sites import HERE
+from tests.shipped.broker import ADMIN, unpack
+from tests.shipped.connection import Account
+from tests.shipped.earlier import RELEASED
+
+
+@pytest.mark.slow
+def test_node_is_restored_from_the_backup_folder_of_a_release_and_backs_up_to_it(tmp_path):
+    with tarfile.open(HERE / f"{RELEASED}-backup-folder.tar.xz") as archive:
+        unpack(archive, tmp_path)
+    node = configured(tmp_path)
+    node.admin = Account(ADMIN, json.loads((tmp_path / "notes.json").read_text())["password"])
+    done = restore(node, "--keyring", tmp_path / "keyring")
+    assert done.returncode == 0, done.stderr
+    with node.unharmed():
+        produce(node.connection(), "orders", [b"new"])
+        assert consume(node.connection(), "orders") == {0: list(enumerate([*ORDERS, b"new"]))}
+        assert wait_for_backup(node)["faults"] == []
