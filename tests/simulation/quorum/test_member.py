@@ -395,6 +395,23 @@ async def test_lone_voter_resumes_when_disk_space_returns_and_can_be_closed_on_a
     assert isinstance(waiting.exception(), CommitUnknown) and not world.violations
 
 
+@pytest.mark.parametrize("slow", [(0, 1), (1, 2)], ids=["leader and follower", "both followers"])
+async def test_raft_command_is_answered_only_once_a_majority_has_synced_it(
+    world: World, slow: tuple[int, int]
+) -> None:
+    hosts = await grow(world, 3)
+    speed = hosts[1].speed
+    for index in slow:
+        hosts[index].speed = 0
+    waiting = world.create(hosts[0])
+    await world.step(20)
+    assert not waiting.done()
+    assert not any(host.topics for host in hosts)
+    for index in slow:
+        hosts[index].speed = speed
+    await answer(world, waiting)
+
+
 async def test_slow_disks_cause_no_election(world: World) -> None:
     leader, *_ = hosts = await grow(world, 3)
     for host in hosts:

@@ -30,6 +30,10 @@ def simulate(seeds):
     return seen
 
 
+def test_replication_keeps_its_invariants_in_a_sample_of_random_histories():
+    assert simulate(range(100))["commits"]
+
+
 @pytest.mark.medium
 @pytest.mark.parametrize("first", SEEDS[::SEEDS_PER_TEST])
 def test_replication_keeps_its_invariants_in_random_histories(first):
