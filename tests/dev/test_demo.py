@@ -15,8 +15,8 @@ from rivven_shared.gitignore import make_ignored_directory
 from tests.dev.runbook import blocks
 from tests.dev.stranger import Stranger
 
-README = Path(__file__).parents[2] / "README.md"
-TOUR = README.with_name("docs") / "start/tour.md"
+DOCS = Path(__file__).parents[2] / "docs"
+TOUR = DOCS / "start/tour.md"
 
 
 def untracked(directory):
@@ -43,7 +43,7 @@ def test_demo_sets_up_a_dev_broker_and_keeps_credentials_private_and_out_of_git(
     files = json.loads(rivven("demo --force -o json"))["logins"]
     assert "demo-orders-value" in rivven("schema list")
 
-    [(_, session)] = blocks(README, "One topic, two readers")
+    [(_, session)] = blocks(TOUR, "One topic, two readers")
     typed = re.findall(r"^\$ (.+)$", session, re.MULTILINE)
     stranger = Stranger(dev)
     *steps, billing, analyst = stranger.types("\n".join(typed)).splitlines()
@@ -73,7 +73,7 @@ def test_demo_sets_up_a_dev_broker_and_keeps_credentials_private_and_out_of_git(
 
 @pytest.mark.nightly
 def test_commands_and_python_example_of_the_erasure_guide_run_as_written(stranger):
-    guide = README.with_name("docs") / "secure/erasure.md"
+    guide = DOCS / "secure/erasure.md"
     stranger.types(re.findall(r"(?ms)^```sh\n(.*?)^```$", guide.read_text())[0])
     lines = "".join(blocks(guide, heading)[0][1] for heading in ("Allow it", "Find and order"))
     assert "1 records, from" in stranger.types(lines)

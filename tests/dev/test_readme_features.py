@@ -16,10 +16,10 @@ TESTS = {
     ],
     "Authorization": [f"{TOUR}new_consumer_protocol_and_share_groups_deliver_records{ALL_ON}"],
     "Encryption at rest": [f"{SETUP}node_from_setup_serves_its_administrator_and_stores_no_plaintext"],
-    "TLS reload": [f"{SETUP}replaced_certificate_is_served_while_open_connections_stay_up"],
-    "Audit": [f"{SETUP}audit_trail_names_who_created_a_topic"],
+    "Certificate hot reload": [f"{SETUP}replaced_certificate_is_served_while_open_connections_stay_up"],
+    "Audit logging": [f"{SETUP}audit_trail_names_who_created_a_topic"],
     "Erasure": [f"{TOUR}erasure_order_needs_its_right_and_can_be_cancelled{ALL_ON}"],
-    "Kafka's protocol": [
+    "Kafka protocol": [
         "tests/interop/test_transactions.py::test_confluent_kafka_commits_transactions_and_its_zombie_producer_is_fenced",
         f"{TOUR}new_consumer_protocol_and_share_groups_deliver_records{ALL_ON}",
     ],
@@ -29,7 +29,7 @@ TESTS = {
     "Clusters": [
         "tests/cluster/test_clients.py::test_librdkafka_loses_and_doubles_nothing_when_a_leader_is_killed"
     ],
-    "Tenants": [f"{TOUR}tenants_are_isolated_and_erasable{ALL_ON}"],
+    "Multi-tenancy": [f"{TOUR}tenants_are_isolated_and_erasable{ALL_ON}"],
     "Schema registry": [f"{TOUR}validate_rule_accepts_confluent_avro_and_refuses_truncated_records"],
     "Data rules": [f"{TOUR}masks_apply_to_consumers_and_queries{ALL_ON}"],
     "PostgreSQL source, Wasm transforms": [
@@ -38,14 +38,17 @@ TESTS = {
     ],
     "Bridges": [f"{TOUR}bridge_mirrors_a_topic_and_is_promoted{ALL_ON}"],
     "Tiered storage": [f"{TOUR}encrypted_records_are_read_back_from_the_bucket{ALL_ON}"],
-    "Undo": [f"{TOUR}deleted_topic_is_restorable_until_purged{ALL_ON}"],
+    "Topic recovery": [f"{TOUR}deleted_topic_is_restorable_until_purged{ALL_ON}"],
     "Deployment": [f"{SETUP}node_from_setup_serves_its_administrator_and_stores_no_plaintext"],
 }
 
 
 def test_each_feature_of_the_readme_names_its_tests():
-    table = (ROOT / "README.md").read_text().partition("## Features")[2].partition("\n## ")[0]
-    cells = re.findall(r"(?m)^\| (.+?) \|", table)[2:]
+    readme = (ROOT / "README.md").read_text()
+    cells = []
+    for heading in ("## Core features", "## Optional features"):
+        table = readme.partition(heading)[2].partition("## ")[0]
+        cells += re.findall(r"(?m)^\| (.+?) \|", table)[2:]
     assert [re.sub(r"\[(.+?)\]\(.+?\)", r"\1", cell) for cell in cells] == list(TESTS)
 
 

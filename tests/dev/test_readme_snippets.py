@@ -29,7 +29,6 @@ TARGETS = "Rivven"
 TWO_READERS = "One topic, two readers"  # test_demo.py
 CORE = "A user, a token and a denial"
 AFTER_THE_DEMO = "Erase one person, and show who uses what"  # test_demo.py
-CURL = "Store and read with curl"
 FIXTURE = "A real broker in pytest"
 PYTHON = {
     "The Python client": "hello, world",
@@ -51,7 +50,7 @@ def test_every_readme_code_block_is_run_by_a_test() -> None:
     rights = {USERS, TOKENS, ROLES, AUDIT, ADMIN_API, QUOTAS}
     known = {TARGETS, TWO_READERS, FIXTURE, *PYTHON, KCAT, NODE, JAVA, TOOLS, SERVER, *rights}
     known |= {CERTIFICATES, SWITCHED_ON, KEYS, SHREDDED}
-    assert set(blocks()) == known | {CORE, CURL, AFTER_THE_DEMO, f"{AFTER_THE_DEMO}, 2"}
+    assert set(blocks()) == known | {CORE, AFTER_THE_DEMO, f"{AFTER_THE_DEMO}, 2"}
     fences = re.findall(r"^```", TEXT, re.MULTILINE)
     assert len(fences) == 2 * len(blocks())
 
@@ -138,10 +137,6 @@ def test_readme_user_acl_audit_and_quota_examples_run_in_sequence(stranger: Stra
 def test_readme_admin_api_example_runs_as_written(stranger: Stranger) -> None:
     printed = stranger.types_with_curl(blocks()[ADMIN_API])
     assert json.loads(printed)["principal"] == "User:admin"
-
-
-def test_readme_curl_stores_a_record_and_reads_it(stranger: Stranger) -> None:
-    assert '"value":"hello"' in stranger.types_with_curl(blocks()[CURL])
 
 
 @pytest.mark.nightly
