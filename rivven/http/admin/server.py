@@ -95,7 +95,7 @@ class AdminServer(HttpListener):
         self._building: asyncio.Task[AsgiApplication] | None = None
         self._make_early: Callable[[], Mapping[bytes, AsgiApplication]] = dict
         self._early: Mapping[bytes, AsgiApplication] = {}
-        self._judge: Judge | None = None
+        self._judges: tuple[Judge, Judge] | None = None
         self._refused: Callable[[str, str], None] = lambda _host, _reason: None
         self._networks = AllowedNetworks(())
         self._proxies: HttpProxies | None = None
@@ -133,10 +133,12 @@ class AdminServer(HttpListener):
         """Accept the origins and the sub-paths of these URLs too."""
         self._public_urls = urls
 
-    def set_certificate_verifier(self, judge: Judge, refused: Callable[[str, str], None]) -> None:
-        """Check each client's chain with `judge`, when it connects and at every `recheck`. `refused` is
-        called with the address and the reason."""
-        self._judge, self._refused = judge, refused
+    def set_certificate_verifier(
+        self, trust: Judge, revocation: Judge, refused: Callable[[str, str], None]
+    ) -> None:
+        """Check each client's chain at every login and `recheck`. `trust` is also asked when the client
+        connects; `refused` is then called with the address and the reason."""
+        self._judges, self._refused = (trust, revocation), refused
 
     def recheck(self) -> None:
         """Close the connections whose client certificate is no longer trusted."""
@@ -378,12 +380,14 @@ class AdminServer(HttpListener):
             _log.info(f"TLS handshake failed on the {self.name} listener", host=peer.host, reason=reason)
             return
         peer.certificate = chain[0] if chain else None
-        if chain and self._judge is not None:
-            peer.still_trusted = self._judge(chain)
-            problem = peer.still_trusted()
+        if chain and self._judges is not None:
+            distrusted, revoked = (judge(chain) for judge in self._judges)
+            problem = distrusted()
             if problem is not None:
                 self._refused(peer.host, problem)
                 return
+            # A revoked certificate may connect, so that its logins get a 401, also those by password.
+            peer.still_trusted = lambda: distrusted() or revoked()
         is_proxy = self._is_proxy(peer.host)
         answer = partial(self._answer_proxy, connection) if is_proxy else self._answer
         keep_alive_s = PROXY_KEEP_ALIVE_SECONDS if is_proxy else KEEP_ALIVE_SECONDS
