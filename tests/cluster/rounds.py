@@ -44,7 +44,7 @@ class Rounds:
 
     def restart_all(self):
         """The runbook restarts the nodes 1 to 3. Its lines for node 3 serve for a fourth, too."""
-        [script] = section("Restart all nodes")
+        [script] = section("Rolling restart")
         restart = "systemctl restart rivven    # on 3\nrivven cluster status --wait\n"
         assert restart in script
         others = [node for node in self.site.running() if node >= 3]

@@ -59,7 +59,7 @@ def test_a_node_is_admitted_and_another_is_drained_and_removed(site):
         site.follows("Rebalance")
         assert max(site.nodes("copies").values()) - min(site.nodes("copies").values()) <= 1
         assert set(site.nodes("leads").values()) == {2}
-        site.follows("Drain and remove a node")
+        site.follows("Decommission a node")
         assert site.processes[3].wait(60) == 17
         until(lambda: site.nodes("voter") == {1: True, 2: True, 4: True})
         site.lose(3)
@@ -140,7 +140,7 @@ def test_runbook_grows_a_single_node_into_a_replicated_cluster(site):
     file.write_text(clustered)
     assert "fewer than three replicas: 1 (orders)" in site.types(*section("Grow from one node"))
     assert {row["leader"] for row in site.json("rivven topic describe orders")["partitions"]} == {1, 2, 3}
-    site.follows("Restart all nodes")
+    site.follows("Rolling restart")
     site.lose(1)
     site.check_records()
 
@@ -157,7 +157,7 @@ def test_runbook_grows_a_single_node_into_a_replicated_cluster(site):
 def test_runbooks_restart_and_upgrade_all_nodes_without_loss(site):
     site.found()
     for _ in Rounds(site):
-        site.follows("Restart all nodes")
+        site.follows("Rolling restart")
         assert f"at level {LEVELS[1]}" in site.follows("Upgrade")
 
 
