@@ -1,6 +1,6 @@
 """The previous release opens and verifies all that this version leaves at a clean stop after heavy use.
 
-That is the promise of "Go back" in docs/operate/upgrade.md, for a single node and for a cluster whose level
+That is the promise of "Downgrade" in docs/operate/upgrade.md, for a single node and a cluster whose level
 was not raised. The test then upgrades again, because whatever this version keeps beside the logs must not
 hide what the release has written meanwhile.
 """

@@ -93,12 +93,10 @@ The table of routes marks each route that "gives ETags" or "takes If-Match".
 - In a cluster, the controller compares in one step with the change. Of two changes from the same state, only
   one is made, whichever nodes they reach. Below [cluster level](cluster-levels.md) 11, the receiving node
   compares instead. It misses a change that is made at the same moment, and says so in `Rivven-Warning`.
-  Nodes of 0.6.0 and earlier give no ETag, and ignore both headers.
 
 ## Error codes
 
 Programs should check a problem's `code`. Its `detail` is for people, and may be reworded in any release.
-Nodes of 0.5.0 and earlier send no `code`.
 
 | `code` | status | meaning | `facts` |
 |---|---|---|---|
