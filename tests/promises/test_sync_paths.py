@@ -1,0 +1,100 @@
+"""Rare ways to a durable record, which the power-loss simulations of `make test` seldom take."""
+
+import errno
+
+import pytest
+
+from rivven.api.produce import ProduceHandler
+from rivven.errors import ErrorCode
+from rivven.testing.files import Fault
+from tests.unit.api.requests import context, handles_of, produce
+from tests.unit.cluster import data_plane
+from tests.unit.log.harness import batch_of, broker
+from tests.unit.log.logged import WAL_PATHS, contents, counts_after_start, crashed, logging_broker, want_wal
+
+
+def unsynced_segments(files):
+    segments = {path: content for path, content in contents(files).items() if path.endswith(".log")}
+    assert segments
+    return [path for path, content in segments.items() if files._file(path).stable != content]
+
+
+def append_to_all(b, logs):
+    for log in logs:
+        b.append(batch_of(b"x"), log)
+    b.settle()
+
+
+def test_segments_are_synced_if_the_write_ahead_log_has_no_room_for_their_frame():
+    with logging_broker() as b:
+        logs = [b.log, b.open(1)]
+        append_to_all(b, logs)
+        want_wal(b)
+        b.files.faults += [Fault("write", errno.ENOSPC, path, times=100) for path in WAL_PATHS]
+        unsynced = []
+        b.log.progress_listener = lambda _: unsynced.append(unsynced_segments(b.files))
+        append_to_all(b, logs)
+        assert unsynced == [[]]
+
+
+def test_short_write_of_a_frame_is_completed_before_its_records_are_acknowledged():
+    with logging_broker() as b:
+        logs = [b.log, b.open(1)]
+        append_to_all(b, logs)
+        want_wal(b)
+        b.files.faults += [Fault("write", 0, path, written=30) for path in WAL_PATHS]
+        append_to_all(b, logs)
+        files = b.stop(clean=False)
+    for path in unsynced_segments(files):
+        files.put(path, files._file(path).stable)
+    assert counts_after_start(files) == [2, 2]
+
+
+@pytest.mark.parametrize("syncfs", [False, True])
+def test_replayed_segments_are_synced_before_any_log_opens(syncfs):
+    files = crashed()
+    files.syncfs = syncfs
+    with broker(files):
+        assert unsynced_segments(files) == []
+
+
+@pytest.mark.parametrize("syncfs", [False, True])
+def test_record_that_a_killed_broker_left_in_the_page_cache_is_synced_before_it_is_shown(syncfs):
+    with broker() as b:
+        b.commit(batch_of(b"synced"))
+        b.append(batch_of(b"written"))
+    b.files.syncfs = syncfs
+    assert unsynced_segments(b.files)
+    with broker(b.files) as b:
+        assert b.log.acknowledgeable_end == 2
+        assert unsynced_segments(b.files) == []
+
+
+def test_segment_that_could_not_be_kept_open_is_synced():
+    with broker() as b:
+        b.log.context.pins_left = 0
+        b.commit(batch_of(b"x"))
+        assert (b.log.durable_end, unsynced_segments(b.files)) == (1, [])
+
+
+def test_log_that_is_not_open_yet_shows_nothing_to_read_committed():
+    with broker() as b:
+        b.commit(batch_of(b"x"))
+        files = b.stop()
+    with broker(files) as b:
+        assert (b.log.loaded, b.log.stable_end(1)) == (None, 0)
+
+
+@pytest.mark.parametrize("partitions", [1, 2])
+async def test_produce_whose_sync_fails_gets_a_storage_error(partitions):
+    plane = data_plane.DataPlane()
+    await plane.topic("t", partitions)
+    handler = ProduceHandler(handles_of(plane.replicas), None)
+    answers = []
+    for expected in (0, 0, 0, ErrorCode.KAFKA_STORAGE_ERROR):  # Only later requests are appended in a pass.
+        if expected:
+            plane.files.faults.append(Fault("sync", path=".log"))
+        batches = [data_plane.batch_of(b"x") for _ in range(partitions)]
+        handler.start(context(9), produce("t", *batches), answers.append)
+        await plane.settle()
+        assert {each.error_code for each in answers.pop().responses[0].partition_responses} == {expected}
