@@ -134,3 +134,9 @@ def test_certificate_without_a_subject_maps_to_no_principal() -> None:
 def test_no_distinguished_name_makes_a_principal_rule_raise(name: str) -> None:
     rules = PrincipalRules([r"RULE:^CN=([^,\\]*)(\\.|,.*)?$/$1$2$3\\/L", "RULE:(.*)/<$1>/U"])
     assert isinstance(rules.apply(name), MappedName | Unmapped)
+
+
+def test_mapping_by_rules_refuses_a_name_that_no_rule_matches() -> None:
+    mapping = name_mapping("rules", ["RULE:^CN=(.*?),OU=ServiceUsers.*$/$1/L"])
+    assert mapping(CertificateNames(DN, ("Duke",), (), ())).name == "duke"
+    assert isinstance(mapping(CertificateNames("CN=Duke,OU=Guests", ("Duke",), (), ())), Unmapped)

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable
+from types import SimpleNamespace
 
 import pytest
 
@@ -285,3 +286,20 @@ def test_every_sasl_refusal_has_the_same_message() -> None:
         assert isinstance(step, Rejected)
         texts.add((sasl.error_text(step), step.token, step.code))
     assert texts == {(refusal_text("ONE"), b"", ErrorCode.SASL_AUTHENTICATION_FAILED)}
+
+
+def test_right_secret_is_refused_if_the_realm_does_not_admit_the_login() -> None:
+    refusal = Rejected("the tenant is suspended")
+    login = SimpleNamespace(admit=lambda _identity, _host: refusal)
+    sasl = SaslExchange(["ONE"], {"ONE": spoken}, CONTEXT, NoUsers(), bytes, logins=lambda _realm: login)
+    sasl.handshake("ONE", 1_000)
+    assert sasl.authenticate(b"alice", 1_000) == refusal
+    assert not sasl.permits(ApiKey.METADATA)
+
+
+def test_late_result_of_a_password_check_does_not_revive_a_failed_exchange() -> None:
+    sasl = exchange()
+    sasl.handshake("ONE", 1_000)
+    sasl.authenticate(b"wrong", 1_000)
+    assert isinstance(sasl.conclude(Authenticated(ALICE), 1_000), Rejected)
+    assert not sasl.permits(ApiKey.METADATA)

@@ -91,7 +91,6 @@ async def test_no_peer_call_fails_in_any_step_of_a_cluster_secret_rotation(nodes
     assert len([event for event in two.events if event.resource == "peers:cluster.secret"]) == 3
 
 
-@pytest.mark.medium
 async def test_peer_cannot_keep_a_connection_made_with_the_old_cluster_secret(
     nodes: Nodes, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -175,7 +174,6 @@ async def test_configured_node_certificate_is_checked_at_start(
     assert "cluster.tls.cert_path: a certificate of the chain ends in 2.0 hours" in caplog.text
 
 
-@pytest.mark.medium
 async def test_configured_node_certificates_are_reloaded_and_the_node_key_is_kept(
     nodes: Nodes, tmp_path: Path
 ) -> None:

@@ -282,3 +282,14 @@ async def test_peer_refusal_logs_are_rate_limited_and_strangers_cannot_hide_a_no
     now = PERIOD_S
     refusals.incoming("host-0", None, "no")
     assert sum(1 + int(str(event.details["left_out"])) for event in one.events) == 102
+
+
+async def test_peer_call_fails_when_another_node_with_the_same_certificate_answers(
+    nodes: Nodes, tmp_path: Path
+) -> None:
+    shared = Authority().issue(tmp_path, node_name(1), also=(node_name(2), node_name(3)))
+    one, three = nodes.start(1, A, shared), nodes.start(3, A, shared)
+    nodes.addresses[2] = three.links.address
+    with pytest.raises(Unreachable, match="another node answers at this address: node-3"):
+        await one.ask(2)
+    assert not three.callers

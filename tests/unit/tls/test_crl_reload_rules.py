@@ -278,3 +278,15 @@ def test_verify_config_names_a_list_that_the_broker_had_and_the_file_lacks(compa
     company.crl.write_bytes(company.root_list)
     [problem] = problems()
     assert "has no list of CN=issuing" in problem
+
+
+def test_older_list_of_another_distribution_point_does_not_replace_the_one_in_force(company):
+    older = company.issuing.crl(company.revoked, begin=-900, extensions=[point("http://crl.example/moved")])
+    assert "CN=issuing" in company.publish(company.root_list, older)
+    assert not company.admits(company.revoked)
+
+
+def test_list_that_covers_only_authorities_does_not_replace_one_of_clients(company):
+    narrow = company.issuing.crl(company.revoked, extensions=[point(only_contains_ca_certs=True)])
+    assert "CN=issuing" in company.publish(company.root_list, narrow)
+    assert not company.admits(company.revoked)

@@ -145,7 +145,6 @@ async def test_expiry_metrics_follow_the_certificates_in_use(world: World) -> No
     assert world.metric("rivven_tls_crl_days")[("listeners.mtls.tls.crl_path",)] == pytest.approx(3, abs=0.01)
 
 
-@pytest.mark.medium
 async def test_crl_expiry_takes_effect_at_the_moment_it_expires(world: World) -> None:
     world.clock.stopped_at = time.time()  # The list must not run out before it is watched.
     (world.directory / "crl.pem").write_bytes(world.clients.crl(seconds=1.5))
@@ -222,3 +221,15 @@ async def test_restart_may_lose_only_a_name_that_is_no_longer_advertised(world: 
     for port, listener in enumerate(renamed["listeners"], 1):
         listener["advertised"] = f"other.test:{port}"
     assert failures_of(world.tls.name_checks(Config.model_validate(renamed))) == []
+
+
+async def test_restart_with_an_older_crl_keeps_a_certificate_revoked(world: World) -> None:
+    world.section("mtls")
+    alice = world.clients.issue("alice")
+    (world.directory / "crl.pem").write_bytes(world.clients.crl(alice, begin=-30))
+    await world.tls.poll_once()
+    (world.directory / "crl.pem").write_bytes(world.clients.crl(begin=-600))
+    world.tls = tls_material.TlsMaterial(
+        world.config, world.clock, world.metrics, world.trail, world.expiries
+    )
+    assert "is revoked" in world.section("mtls").trust().verify(alice.ders, world.clock.now_ms()).reason

@@ -5,6 +5,7 @@ from __future__ import annotations
 from base64 import b64encode
 from collections.abc import Sequence
 from dataclasses import replace
+from types import SimpleNamespace
 from typing import Any
 
 import pytest
@@ -13,7 +14,7 @@ from rivven.errors import ErrorCode
 from rivven.http.admin.authentication import CHALLENGES, RequestAuthentication
 from rivven.http.admin.problem_details import Problem
 from rivven.http.remote_endpoint import HttpPeer
-from rivven.identity.authenticator import Authenticated, Deferred, Rejected, Step
+from rivven.identity.authenticator import Authenticated, Credential, Deferred, Rejected, Step
 from rivven.identity.password_check_queue import NO_ROOM_TEXT
 from rivven.types import ANONYMOUS
 from tests.unit.http.admin.serving import ALICE, MALLORY, Doors, StillClock, new_admission
@@ -145,3 +146,25 @@ async def test_failed_admin_logins_from_one_address_are_delayed_increasingly() -
         await refused(authentication, [MALLORY], HttpPeer("10.0.0.1", True))
     assert admission.authentication_failed("10.0.0.1", 0) == pytest.approx(0.008)
     assert admission.authentication_failed("10.0.0.2", 0) == pytest.approx(0.001)
+
+
+async def test_open_connection_is_refused_once_its_client_certificate_is_distrusted() -> None:
+    authentication, peer = make(Doors()), HttpPeer("10.0.0.1", True, b"alice")
+    await authentication.authenticate([], peer)
+    peer.still_trusted = lambda: "it has expired"
+    for headers in ([], [ALICE]):
+        assert (await refused(authentication, headers, peer)).status == 401
+
+
+@pytest.mark.parametrize("purpose", [{"transform": "enrich"}, {"consent": object()}])
+async def test_token_of_a_transform_or_a_bridge_is_refused_over_http(purpose: dict[str, Any]) -> None:
+    identity = replace(Doors.alice, credential=Credential("token", "id", **purpose))
+    authentication = make(Doors(), bearer=SimpleNamespace(verify=lambda *_: identity))
+    assert (await refused(authentication, ["Bearer rvn_x"], HttpPeer("10.0.0.1", True))).status == 401
+
+
+async def test_right_password_is_refused_if_the_realm_does_not_admit_the_login() -> None:
+    login = SimpleNamespace(passwords=Doors.Passwords(), bearer=None, certificates=None, realm="acme")
+    login.admit = lambda _identity, _host: Rejected("the tenant is suspended")
+    authentication = make(Doors(), logins=lambda: login)
+    assert (await refused(authentication, [ALICE], HttpPeer("10.0.0.1", True))).status == 401

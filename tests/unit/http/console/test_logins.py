@@ -110,3 +110,13 @@ async def test_many_console_logins_evict_only_the_same_users_sessions(monkeypatc
     assert not world.works(first) and all(map(world.works, [bob, *others]))
     with pytest.raises(Problem, match="503"):
         world.log_in("carol")
+
+
+async def test_console_session_needs_the_client_certificate_of_its_login_to_stay_trusted():
+    world, problems = World(), {}
+    peer = HttpPeer(PEER.host, True, b"alice", still_trusted=lambda: problems.get("alice"))
+    secrets = world.logins.begin(Authenticated(Principal("User", "alice")), "BASIC", peer)
+    assert not world.works(secrets, PEER)
+    assert world.works(secrets, peer)
+    problems["alice"] = "it is revoked"
+    assert not world.works(secrets, peer)

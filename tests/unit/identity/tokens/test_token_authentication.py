@@ -8,9 +8,10 @@ import pytest
 
 from rivven.cluster.metadata.token_records import TokenOrigin
 from rivven.identity.authenticator import Authenticated, Credential, Rejected
-from rivven.identity.tokens.token_authentication import canonical_range, in_ranges
+from rivven.identity.tokens.token_authentication import TokenAuthentication, canonical_range, in_ranges
 from rivven.identity.tokens.token_format import NewToken, TokenHashKey, new_token
 from rivven.protocol.scram import ScramMechanism
+from rivven.rights.authorizer import Subject
 from rivven.types import Principal
 from tests.unit.identity.token_store import NOW, Store, User, stored
 
@@ -260,3 +261,28 @@ def test_cidr_ranges_are_normalised_and_invalid_ones_refused() -> None:
     for wrong in ("10.0.0.1/8", "localhost", "", "10.0.0.0/33"):
         with pytest.raises(ValueError, match="is not an address range"):
             canonical_range(wrong)
+
+
+def test_token_session_ends_when_the_groups_that_limit_it_change(store: Store) -> None:
+    credential = store.accepted(store.make(owner=CAROL, local_owner=False).text).credential
+    subject = Subject(CAROL, "10.1.2.3")
+    assert store.authentication.session_problem(subject, credential, NOW) is None
+    store.users[CAROL.name] = User(groups=("temps",))
+    problem = store.authentication.session_problem(subject, credential, NOW)
+    assert problem == "the groups of the API token's owner have changed"
+
+
+def test_suspended_token_is_refused(store: Store) -> None:
+    new = store.make()
+    store.authentication.suspended = {new.token_id}
+    assert store.refused(new.text).endswith("its owner has left")
+
+
+def test_token_of_a_deleted_namespace_is_refused(store: Store) -> None:
+    authentication = TokenAuthentication(
+        lambda: store, store, store.keys, lambda *_use: None, realm_of=lambda _token: None
+    )
+    new = store.make(owner=CAROL, local_owner=False)
+    assert authentication.verify(new.text, host="10.1.2.3", now_ms=NOW).reason.endswith(
+        "its namespace is gone"
+    )

@@ -139,3 +139,16 @@ async def test_forward_clock_jump_drops_no_token_and_no_revocation(world: TokenW
     world.clock.set_by(-10_000 * HOUR)
     assert isinstance(verify(world, new), Authenticated)
     assert len(world.metadata.image.of(Revocations)) == 2
+
+
+async def test_disabled_user_gets_no_token(world: TokenWorld) -> None:
+    world.users["alice"].enabled = False
+    with pytest.raises(RivvenError, match="is disabled"):
+        await world.issue()
+
+
+async def test_token_is_revoked_if_its_owner_is_deleted_while_it_is_made(world: TokenWorld) -> None:
+    world.metadata.on_commit(lambda _events: world.users.clear())
+    with pytest.raises(RivvenError, match="deleted meanwhile"):
+        await world.issue()
+    assert [token.state(world.clock.now_ms()) for token in world.tokens] == ["revoked"]
