@@ -4,11 +4,13 @@ The nodes have the real replication, logs and request handlers, on simulated dis
 """
 
 import asyncio
+import errno
 from types import SimpleNamespace
 
 import pytest
 from msgspec.structs import replace
 
+from rivven.api.offsets import LATEST, OffsetHandlers
 from rivven.api.produce import ProduceHandler
 from rivven.api.share.partition_reader import Reading
 from rivven.cluster.metadata.commands import AlterTopicConfigs, ConfigChange, ConfigOperation
@@ -20,6 +22,8 @@ from rivven.cluster.replication.leader_state import FollowerProgress, Leadership
 from rivven.cluster.replication.messages import Diverged, Position
 from rivven.errors import ErrorCode, NotLeaderOrFollower, RivvenError
 from rivven.log.epochs import LeaderEpochs
+from rivven.log.write_queue import WriteFailed
+from rivven.protocol import messages as m
 from rivven.records.batch import parse_header
 from rivven.records.control import Marker
 from rivven.shards.leader_term import Term
@@ -177,7 +181,8 @@ async def test_high_watermark_stays_behind_a_slow_follower_while_further_batches
     stall_syncs(world, 3)
     for _ in range(4):
         world.append(world.copy(1), A)
-        await asyncio.sleep(0.3)
+        await asyncio.sleep(0.02)
+    await asyncio.sleep(0.7)
     assert world.copy(1).follower_end(2) == 5
     assert world.copy(1).high_watermark == world.copy(2).high_watermark == 1
 
@@ -338,3 +343,60 @@ async def test_coordinators_write_nothing_below_min_insync_replicas(world):
     with pytest.raises(RivvenError) as refused:
         Term(world.copy(1), pytest.fail).append_internal(bytearray(batch_of(b"a")), world.now_ms())
     assert refused.value.code == ErrorCode.NOT_ENOUGH_REPLICAS
+
+
+def test_isr_is_counted_anew_when_a_node_dies():
+    leadership = leading((1, 2))
+    assert [leadership.count_in_sync(frozenset(alive)) for alive in ((1, 2), (1,))] == [2, 1]
+
+
+def test_unclean_election_excuses_only_the_loss_of_records_from_before_it():
+    rows = [SimpleNamespace(unclean_epoch=epoch) for epoch in (2, 3)]
+    assert [follower_state.may_lose_committed(log_of(), 9, row) for row in rows] == [False, True]
+
+
+@simulated
+async def test_new_leader_refuses_acks_all_below_min_insync_replicas(world):
+    await world.topic((2, 1))
+    await world.stop(2)
+    await world.until(lambda: world.copy(1).leads)
+    assert send(world, -1) == [ErrorCode.NOT_ENOUGH_REPLICAS]
+
+
+@simulated
+async def test_batch_whose_write_fails_is_not_acknowledged_when_its_offset_is_used_again(world):
+    await world.topic()
+    await world.produce(A)
+    copy = world.copy(1)
+    heard = []
+    with world.monkeypatch.context() as patch:
+        full = WriteFailed(OSError(errno.ENOSPC, "full"), 0, False)
+        patch.setattr("rivven.log.write_queue.write_all", lambda *_: full)
+        offset = world.append(copy, (b"queued", bytes(30_000)))
+        copy.when_stored(offset, heard.append)
+        copy.when_committed(offset, heard.append)
+        await world.until(lambda: copy.log_end_offset == 1)
+    await world.produce(A)
+    assert [isinstance(each, RivvenError) for each in heard] == [True, True]
+
+
+@simulated
+async def test_leader_counts_no_position_that_its_rules_refuse(world):
+    world.monkeypatch.setattr(Leadership, "accepts", lambda *_: False)
+    await world.topic()
+    world.append(world.copy(1), A)
+    await asyncio.sleep(0.7)
+    assert world.copy(1).high_watermark == 0
+
+
+@simulated
+async def test_latest_offset_leaves_out_a_record_that_only_the_leader_has_synced(world):
+    await world.topic()
+    stall_syncs(world, 3)
+    world.append(world.copy(1), A)
+    await asyncio.sleep(0.3)
+    kind = m.ListOffsetsRequest
+    topic = kind.ListOffsetsTopic(name="t", partitions=[kind.ListOffsetsPartition(timestamp=LATEST)])
+    handlers = OffsetHandlers(handles_of(world.up[1].replicas, clustered=True))
+    answer = await handlers.list_offsets(context(5), kind(topics=[topic]))
+    assert answer.topics[0].partitions[0].offset == 0
