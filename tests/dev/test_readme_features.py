@@ -17,21 +17,23 @@ TESTS = {
     "Authorization": [f"{TOUR}new_consumer_protocol_and_share_groups_deliver_records{ALL_ON}"],
     "Encryption at rest": [f"{SETUP}node_from_setup_serves_its_administrator_and_stores_no_plaintext"],
     "Certificate hot reload": [f"{SETUP}replaced_certificate_is_served_while_open_connections_stay_up"],
-    "Audit logging": [f"{SETUP}audit_trail_names_who_created_a_topic"],
-    "Erasure": [f"{TOUR}erasure_order_needs_its_right_and_can_be_cancelled{ALL_ON}"],
+    "Clusters": [
+        "tests/cluster/test_clients.py::test_librdkafka_loses_and_doubles_nothing_when_a_leader_is_killed"
+    ],
+    "Python SDK": [f"{TOUR}pytest_fixture_broker_stores_records_and_refuses_an_unknown_client_name"],
     "Kafka protocol": [
         "tests/interop/test_transactions.py::test_confluent_kafka_commits_transactions_and_its_zombie_producer_is_fenced",
         f"{TOUR}new_consumer_protocol_and_share_groups_deliver_records{ALL_ON}",
     ],
-    "Work queue": [f"{TOUR}failed_job_is_dead_lettered_and_redriven{ALL_ON}"],
-    "Records over HTTP": [f"{TOUR}http_stores_and_reads_a_record_and_denies_a_stranger{ALL_ON}"],
-    "SQL over topics": [f"{TOUR}masks_apply_to_consumers_and_queries{ALL_ON}"],
-    "Clusters": [
-        "tests/cluster/test_clients.py::test_librdkafka_loses_and_doubles_nothing_when_a_leader_is_killed"
-    ],
+    "Audit logging": [f"{SETUP}audit_trail_names_who_created_a_topic"],
+    "Deployment": [f"{SETUP}node_from_setup_serves_its_administrator_and_stores_no_plaintext"],
     "Multi-tenancy": [f"{TOUR}tenants_are_isolated_and_erasable{ALL_ON}"],
     "Schema registry": [f"{TOUR}validate_rule_accepts_confluent_avro_and_refuses_truncated_records"],
     "Data rules": [f"{TOUR}masks_apply_to_consumers_and_queries{ALL_ON}"],
+    "Erasure": [f"{TOUR}erasure_order_needs_its_right_and_can_be_cancelled{ALL_ON}"],
+    "Work queue": [f"{TOUR}failed_job_is_dead_lettered_and_redriven{ALL_ON}"],
+    "Records over HTTP": [f"{TOUR}http_stores_and_reads_a_record_and_denies_a_stranger{ALL_ON}"],
+    "SQL over topics": [f"{TOUR}masks_apply_to_consumers_and_queries{ALL_ON}"],
     "PostgreSQL source, Wasm transforms": [
         f"{TOUR}postgres_source_delivers_snapshot_and_changes{ALL_ON}",
         f"{TOUR}trusted_transform_filters_records{ALL_ON}",
@@ -39,7 +41,6 @@ TESTS = {
     "Bridges": [f"{TOUR}bridge_mirrors_a_topic_and_is_promoted{ALL_ON}"],
     "Tiered storage": [f"{TOUR}encrypted_records_are_read_back_from_the_bucket{ALL_ON}"],
     "Topic recovery": [f"{TOUR}deleted_topic_is_restorable_until_purged{ALL_ON}"],
-    "Deployment": [f"{SETUP}node_from_setup_serves_its_administrator_and_stores_no_plaintext"],
 }
 
 
