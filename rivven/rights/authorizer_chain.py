@@ -333,7 +333,7 @@ class AuthorizerChain:
         With a third-party engine nearly every request takes this path, and `_ask_and_combine` takes 1 µs
         more.
         """
-        if subject.owner_groups:
+        if subject.owner_groups or self._suspended_roles_of(subject.principal.name, subject.groups):
             return self._ask_and_combine(self._others, subject, action, granted)
         actions = (action,)
         for name, engine in self._others:
