@@ -41,6 +41,8 @@ async def test_in_memory_fetch_fast_path_returns_the_same_as_a_read_from_disk(mo
 async def test_in_memory_fetch_fast_path_is_not_used_for_a_masked_topic():
     _, handle, partition = await followed(masked=True)
     assert handle.read_tail(partition, 1, 1000, False, True) is None
+    assert handle.read_to_high_watermark(partition, 1, 1000, False) is None
+    assert handle.read_tail_from_page_cache(partition, 1, False) is None
 
 
 async def test_in_memory_fetch_fast_path_is_not_used_for_read_committed_on_a_log_with_transactions():

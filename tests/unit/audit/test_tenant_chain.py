@@ -61,3 +61,16 @@ def test_tenant_audit_events_show_only_the_tenants_own_names(stored, shown):
     fields = json.loads(encode(event, 0, 0, ""))
     assert (fields["tenant"], fields["namespace"]) == ("acme", "prod")
     assert (fields["resource"], fields["details"]) == (f"group:{shown}", {"topics": [shown]})
+
+
+def test_tenant_audit_verify_accepts_no_chain_of_a_node_without_its_own_key():
+    verifier = TenantVerifier([(1, SIGNER.public_pem.decode())])
+    for offset, line in enumerate(written([0])):
+        verifier.check(2, offset, line)
+    assert not verifier.reports(from_beginning=True)[2].intact
+
+
+def test_tenant_audit_verify_takes_no_edited_line_for_a_repeat():
+    lines = written([0, 1, 2])
+    assert not report_of([*lines, lines[1].replace(b"orders", b"others")]).intact
+    assert report_of(lines).signed_below == len(lines)

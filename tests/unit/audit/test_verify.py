@@ -272,3 +272,27 @@ def test_audit_verify_reports_lines_that_the_broker_recorded_as_lost_although_th
     (finding,) = verify([noticed.data, chain.checkpoint(1000, KEY.sign, "k").data]).findings
     assert finding.line == 1
     assert finding.reason.startswith(LOST_LINES)
+
+
+def test_audit_verify_reports_unsigned_lines_from_the_limit_on(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("rivven.audit.verify.UNSIGNED_MAX", 5)
+    assert verify(lines(5, every=100, signed_first=True)).intact
+    assert not verify(lines(6, every=100, signed_first=True)).intact
+
+
+def test_audit_verify_reports_a_checkpoint_without_a_signature() -> None:
+    chain = Chain(Head())
+    made = [chain.checkpoint(0, KEY.sign, "k"), chain.append(AuditEvent("audit", "checkpoint"), 1)]
+    assert [finding.line for finding in verify([line.data for line in made]).findings] == [2]
+
+
+def test_audit_verify_checks_the_hash_between_two_files() -> None:
+    made = lines(10)
+    made[2] = made[2].replace(b"topic:2", b"topic:9")
+    assert [(each.file, each.line) for each in verify(made[:3], made[3:]).findings] == [("/log1", 1)]
+
+
+def test_record_of_a_removal_excuses_no_later_lines() -> None:
+    details = {"removed_below": 4, "last_hash": "ab" * 32}
+    removal = AuditEvent("audit", "retention", details=details, signed=True)
+    assert not verify([Chain(Head(5, "ab" * 32)).append(removal, 1, KEY.sign).data]).intact
