@@ -400,3 +400,31 @@ async def test_latest_offset_leaves_out_a_record_that_only_the_leader_has_synced
     handlers = OffsetHandlers(handles_of(world.up[1].replicas, clustered=True))
     answer = await handlers.list_offsets(context(5), kind(topics=[topic]))
     assert answer.topics[0].partitions[0].offset == 0
+
+
+@simulated
+async def test_former_leader_reports_no_record_that_it_has_not_synced(world):
+    await world.topic()
+    await world.produce(A)
+    stall_syncs(world, 1)
+    world.append(world.copy(1), A)
+    await asyncio.sleep(0.1)
+    world.fence(1)
+    await asyncio.sleep(1.5)
+    assert world.copy(2).high_watermark == 2
+    assert world.copy(2).follower_end(1) < 2
+
+
+@simulated
+async def test_follower_without_new_batches_is_told_only_the_committed_offset(world):
+    await world.topic()
+    for _ in range(3):
+        await world.produce(A)
+    resume = stall_syncs(world, 3)
+    for _ in range(2):
+        world.append(world.copy(1), A)
+        await asyncio.sleep(0.1)
+    resume()
+    stall_syncs(world, 3)
+    await asyncio.sleep(1)
+    assert (world.copy(2).log.durable_end, world.copy(2).high_watermark) == (5, 4)

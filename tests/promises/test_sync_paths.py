@@ -5,7 +5,9 @@ import errno
 import pytest
 
 from rivven.api.produce import ProduceHandler
+from rivven.config.topic_settings import TopicConfig
 from rivven.errors import ErrorCode
+from rivven.log.committer import SyncPlan
 from rivven.testing.files import Fault
 from tests.unit.api.requests import context, handles_of, produce
 from tests.unit.cluster import data_plane
@@ -98,3 +100,23 @@ async def test_produce_whose_sync_fails_gets_a_storage_error(partitions):
         handler.start(context(9), produce("t", *batches), answers.append)
         await plane.settle()
         assert {each.error_code for each in answers.pop().responses[0].partition_responses} == {expected}
+
+
+def test_relaxed_topic_acknowledges_no_transactional_batch_before_its_sync():
+    with broker(config=TopicConfig(flush_messages=1000)) as b:
+        producer = {"transactional": True, "producer_id": 7, "producer_epoch": 0}
+        for sequence in range(2):
+            b.append(data_plane.batch_of(b"x", base_sequence=sequence, **producer))
+            assert b.log.acknowledgeable_end == 0
+        b.settle()
+        assert b.log.acknowledgeable_end == 2
+
+
+def test_commit_round_covers_no_batch_that_is_written_after_it_began():
+    with broker() as b:
+        b.append(batch_of(b"written"))
+        b.append(batch_of(bytes(b.log.context.limits.thread_write_bytes)))
+        b.log.writer.begin_sync(SyncPlan())
+        b.log.written_end = 2  # The writer thread ends during the round.
+        b.log.writer.synced()
+        assert b.log.durable_end == 1
