@@ -143,9 +143,10 @@ def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item
             item.add_marker(pytest.mark.timeout(DOWNLOAD_SECONDS_MAX))  # behind a mark of the test's own
     # tests/dev/test_soak_jobs.py demands a job for each of them.
     config.nightly_files = {item.path for item in items if item.get_closest_marker("nightly")}
-    # tests/dev/test_readme_features.py demands that some are not among them.
+    # tests/dev/test_readme_features.py and test_promises_page.py demand that some tests are short.
     short = (item for item in items if not any(map(item.get_closest_marker, ("medium", "slow", "nightly"))))
     config.long_functions = seen - {item.nodeid.partition("[")[0] for item in short}
+    config.short_functions = seen - config.long_functions
     yield
     if part := config.getoption("part", None):
         number, parts = map(int, part.split("/"))

@@ -31,6 +31,7 @@ SLOW_MAX = 4
 ALWAYS = (
     "tests/architecture",
     "tests/dev/test_formats.py::test_formats_page_names_magics_and_versions_match_the_code",
+    "tests/dev/test_promises_page.py",
     "tests/dev/test_soak_jobs.py",
     "tests/features/tenants/test_changes.py",
     "tests/features/tenants/test_classified.py",
