@@ -11,6 +11,7 @@ import click
 
 from rivven_cli.aliases import add_aliases
 from rivven_cli.connect_options import add_connection_options
+from rivven_cli.help_summaries import keep_whole_summaries
 
 _OTHER_WORDS = {
     "backup": "remote status, which shows the backup in a bucket",
@@ -19,6 +20,7 @@ _OTHER_WORDS = {
     "certificate": "tls",
     "encryption": "keys",
     "explain": "authz explain",
+    "hash-password": "auth hash-password",
     "init": "server init",
     "lag": "group describe",
     "login": "profile create",
@@ -58,6 +60,7 @@ class LazyGroup(click.Group):
         command = getattr(import_module(entry.module), entry.attribute)
         assert isinstance(command, click.Command)
         add_connection_options(command)
+        keep_whole_summaries(command)
         add_aliases(command, cmd_name, completing=ctx.resilient_parsing)
         return command
 
