@@ -7,7 +7,7 @@ what it needs. The broker then says which of that is missing, and what would gra
 from __future__ import annotations
 
 from collections.abc import Mapping
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 from rivven.text import shell_word
 from rivven_cli.pasted_commands import add_options, options_for_administrator
@@ -16,6 +16,9 @@ from rivven_client.admin.http import AdminApi
 from rivven_client.failure_codes import FailureCode
 from rivven_client.failures import ClientFailed, FailureKind
 from rivven_client.profile import Profile
+
+if TYPE_CHECKING:
+    from rivven_shared.admin_answers import VerdictInfo
 
 _SHOWN = 8
 """The most rights that are checked with the broker to build the hint for one denied command."""
@@ -76,10 +79,10 @@ def denial_hint(profile: Profile, timeout_s: float, needs: list[Need]) -> str:
         api = AdminApi(profile, timeout_s)
         answers = [rest.explain(api, query={"action": a, "resource": r}) for a, r in needs]
     except ClientFailed:
-        return f"it needs {_format_rights(needs)}; {_explain_command_hint(profile, needs[0])}"
+        return f"the command needs {_format_rights(needs)}; {_explain_command_hint(profile, needs[0])}"
     if any("realm" in each and each["resource"] == "cluster" for each in answers):
         # The route may want the right in the whole tenant, which a grant in this namespace would not give.
-        return "an administrator of the tenant can do this, or grant the right"
+        return "an administrator of the tenant can do this, or grant the permission"
     lacking = [each for each in answers if not each["allowed"]]
     if not lacking:
         return ""
@@ -90,9 +93,17 @@ def denial_hint(profile: Profile, timeout_s: float, needs: list[Need]) -> str:
         where = options_for_administrator(profile)
         commands = " && ".join(add_options(each["remedies"][0]["command"], where) for each in denied)
         hint += f"; an administrator grants that with `{commands}`"
-    elif any(operation["denials"] for operation in denied):
-        hint += "; something denies it, and no grant overrides a denial"
+    elif denials := [denial for operation in denied for denial in operation["denials"]]:
+        causes = "; ".join(dict.fromkeys(map(_describe_denial, denials)))
+        return f"{hint}: {causes}"
     return f"{hint}; {_explain_command_hint(profile, needs[0])}"
+
+
+def _describe_denial(denial: VerdictInfo) -> str:
+    """Words a denial with only the reason that `rivven authz explain` shows to the same user."""
+    if denial["engine"] == "scope":
+        return denial["reason"]
+    return f"denied by {denial['engine']} ({denial['reason']}), and no grant overrides a denial"
 
 
 def _format_rights(needs: list[Need]) -> str:
@@ -110,7 +121,7 @@ def login_hint(profile: Profile) -> str:
     """Returns a hint on what to check after the broker has refused this profile's login."""
     settings = profile.settings
     if profile.admin_token or profile.login_token or settings.get("sasl.username") == "token":
-        return "check that the API token is whole, and has neither ended nor been revoked"
+        return "check that the API token was copied completely, and has neither expired nor been revoked"
     if "OAUTHBEARER" not in (settings.get(key, "").upper() for key in ("sasl.mechanism", "sasl.mechanisms")):
         return FailureKind.AUTHENTICATION.value
     claims = "issuer, audience and expiry; the broker's log has the reason"

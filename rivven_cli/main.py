@@ -28,9 +28,9 @@ SECTIONS = {
         "produce": LazyCommand("rivven_cli.produce.commands", "produce", "Write records to a topic."),
         "consume": LazyCommand("rivven_cli.consume.commands", "consume", "Read records from topics."),
         "group": LazyCommand(
-            "rivven_cli.commands.group", "group", "Manage groups, and send dead letters back."
+            "rivven_cli.commands.group", "group", "Manage consumer, share and streams groups."
         ),
-        "query": LazyCommand("rivven_cli.query.commands", "query", "Run SQL in which topics are tables."),
+        "query": LazyCommand("rivven_cli.query.commands", "query", "Query topics with SQL."),
         "schema": LazyCommand(
             "rivven_cli.schema.commands", "schema", "Create, check, describe and delete schemas."
         ),
@@ -38,7 +38,7 @@ SECTIONS = {
     },
     "Setup": {
         "setup": LazyCommand(
-            "rivven_cli.setup.commands", "setup", "Set up, grow, renew and restore production nodes."
+            "rivven_cli.setup.commands", "setup", "Generate production configuration and certificates."
         ),
         "profile": LazyCommand(
             "rivven_cli.commands.profile", "profile", "Store addresses and credentials as profiles."
@@ -89,9 +89,11 @@ SECTIONS = {
         "wasm": LazyCommand(
             "rivven_cli.commands.wasm", "wasm", "Sign, import and revoke the modules of transforms."
         ),
-        "source": LazyCommand("rivven_cli.commands.source", "source", "Show the state and lag of sources."),
+        "source": LazyCommand(
+            "rivven_cli.commands.source", "source", "Show the state and lag of source connectors."
+        ),
         "connect": LazyCommand(
-            "rivven_cli.commands.connect", "connect", "Run signed transforms and sources."
+            "rivven_cli.commands.connect", "connect", "Run signed transforms and source connectors."
         ),
     },
     "Authentication": {

@@ -35,7 +35,7 @@ BACKUP_OMITS_TOPICS: Final = FindingCode(
     Severity.WARNING,
     "backup",
     "Topics have `remote.log.copy.disable`, so their new records are not backed up.",
-    "set it to false",
+    "set remote.log.copy.disable to false",
 )
 BACKUP_UNCHECKED: Final = FindingCode(
     "BACKUP_UNCHECKED",
@@ -124,7 +124,7 @@ def _undamaged_finding(status: RemoteStatus) -> Finding:
     if not status["checked_ms"]:  # That follows each election, and each new topic.
         text = f"{age:.0f} s old, and some partitions are not checked yet"
         return BACKUP_CURRENT.finding(text, subject=subject)
-    return BACKUP_CURRENT.finding(f"{age:.0f} s old, and the last check found it whole", subject=subject)
+    return BACKUP_CURRENT.finding(f"{age:.0f} s old, and the last check found it intact", subject=subject)
 
 
 def _open_faults(status: RemoteStatus) -> str:

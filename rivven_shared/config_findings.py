@@ -18,8 +18,8 @@ USERS_DIFFER: Final = FindingCode(
     "USERS_DIFFER",
     Severity.ERROR,
     "config",
-    "Nodes differ in a file or setting that decides users or groups. One login then has other rights on some"
-    " nodes, and a Deny may miss.",
+    "Nodes differ in a file or setting that defines users or groups. A user then has different permissions"
+    " on some nodes, and a Deny rule may not apply.",
     "give all nodes the same file or value",
 )
 SETTINGS_DIFFER: Final = FindingCode(
@@ -36,22 +36,22 @@ SECRETS_DIFFER: Final = FindingCode(
     Severity.WARNING,
     "config",
     "Running nodes use or accept different cluster secrets.",
-    "finish this step of the rotation on all before the next",
+    "finish this step of the secret rotation on all nodes before you start the next step",
     unhealthy=True,
 )
 CHANGE_REFUSED: Final = FindingCode(
     "CHANGE_REFUSED",
     Severity.WARNING,
     "config",
-    "A node has refused a changed file or secret, and keeps what was in force before.",
-    "mend the file or put it back; it is read again without a restart",
+    "A node has refused a changed file or secret, and keeps using the previous version.",
+    "fix or restore the file; the node reloads it without a restart",
     unhealthy=True,
 )
 CHANGE_AWAITS_RESTART: Final = FindingCode(
     "CHANGE_AWAITS_RESTART",
     Severity.WARNING,
     "config",
-    "Keys have changed in a node's configuration file, and take effect only after a restart.",
+    "Settings have changed in a node's configuration file, and take effect only after a restart.",
     "restart one node at a time, each after: rivven cluster status --wait",
     unhealthy=True,
 )
@@ -67,7 +67,8 @@ SETTING_IGNORED: Final = FindingCode(
     "SETTING_IGNORED",
     Severity.WARNING,
     "config",
-    "A value has no effect: a dynamic setting overrides it, or its variable only nearly names a setting.",
+    "A value has no effect: a dynamic setting overrides it, or the name of its environment variable is"
+    " misspelt.",
     "correct or remove it",
 )
 CONFIG_UNKNOWN: Final = FindingCode(
@@ -75,11 +76,14 @@ CONFIG_UNKNOWN: Final = FindingCode(
     Severity.UNKNOWN,
     "config",
     "A node has not reported on its configuration within 4 seconds, or is older than 0.7.0.",
-    "ask again, and see its log for a file system that hangs; or finish the upgrade",
+    "try again, and check the node's log for a file system that hangs; or finish the upgrade",
     unhealthy=True,
 )
 CONFIG_IN_FORCE: Final = FindingCode(
-    "CONFIG_IN_FORCE", Severity.OK, "config", "The nodes run their files, and agree on the settings."
+    "CONFIG_IN_FORCE",
+    Severity.OK,
+    "config",
+    "The nodes have applied their configuration files, and agree on the settings.",
 )
 
 CONFIG_CODES: Final = (
@@ -112,7 +116,9 @@ def judge_configuration(check: ConfigCheck) -> Iterator[Finding]:
         text, remedy = warning["problem"], warning["next"]
         yield SETTING_IGNORED.finding(text, subject=ALL_NODES, nodes=warning["nodes"], remedy=remedy)
     if not check["problems"] and not warnings:
-        yield CONFIG_IN_FORCE.finding("run their files, and agree on the settings", subject=ALL_NODES)
+        yield CONFIG_IN_FORCE.finding(
+            "have applied their configuration files, and agree on the settings", subject=ALL_NODES
+        )
 
 
 def _code_of(problem: ConfigFinding) -> FindingCode:

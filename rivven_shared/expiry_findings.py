@@ -39,7 +39,12 @@ EXPIRY_UNKNOWN: Final = FindingCode(
     "A node does not answer, or cannot tell when something expires.",
     "repair the file, the key provider or the node that is named",
 )
-NEXT_EXPIRY: Final = FindingCode("NEXT_EXPIRY", Severity.OK, "expiry", "Nothing is due. This expires next.")
+NEXT_EXPIRY: Final = FindingCode(
+    "NEXT_EXPIRY",
+    Severity.OK,
+    "expiry",
+    "No certificate, CRL, token or key expires soon. The finding names the one that expires next.",
+)
 
 EXPIRY_CODES: Final = (CERTIFICATE_UNUSABLE, EXPIRY_DUE, EXPIRY_UNKNOWN, NEXT_EXPIRY)
 
@@ -54,11 +59,11 @@ _SHOWN: Final = 20
 
 _KINDS: Final = {
     "certificate": ("certificate", "renew it"),
-    "authority": ("authority", "add its successor, and remove it once nothing needs it"),
-    "crl": ("CRL", "have its authority sign a new list"),
+    "authority": ("authority", "add the new CA certificate, and remove the old one once nothing needs it"),
+    "crl": ("CRL", "have the CA sign a new CRL"),
     "vault_token": ("Vault token", "give the broker new credentials, such as a periodic token"),
     "kek": ("key", "cancel its deletion at the provider, and enable it again"),
-    "api_token": ("API token", "give its program a new token, and revoke this one"),
+    "api_token": ("API token", "give the application a new token, and revoke this one"),
     "tenant_certificate": ("certificate of a tenant", "tell the tenant"),
     "tenant_token": ("API token of a tenant", "tell the tenant"),
 }
@@ -113,7 +118,7 @@ def _due_findings(kind: str, items: list[ExpiryInfo]) -> Iterator[Finding]:
         text = _describe_end_and_effect(item)
         yield EXPIRY_DUE.finding(text, subject=_describe_item(item), nodes=item["node_ids"], remedy=remedy)
     if len(items) > _SHOWN:
-        more = f"{len(items) - _SHOWN} more end soon"
+        more = f"{len(items) - _SHOWN} more expire soon"
         yield EXPIRY_DUE.finding(more, subject=what, remedy="see the console, or GET /v1/expiries")
 
 
@@ -122,7 +127,7 @@ def _unknown_finding(node_id: int, reason: str) -> Finding:
         remedy = NODE_NOT_CHECKED.remedy if reason.startswith(NO_ANSWER) else None
         return EXPIRY_UNKNOWN.finding(reason, subject=f"node {node_id}", nodes=[node_id], remedy=remedy)
     return CERTIFICATE_UNUSABLE.finding(
-        "it or its authority has expired, so the node cannot be asked",
+        "the certificate or its CA has expired, so the node cannot be asked",
         subject=f"certificate, cluster.tls.cert_path on node {node_id}",
         nodes=[node_id],
         remedy="renew it",

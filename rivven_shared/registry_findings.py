@@ -8,9 +8,9 @@ CHECK_FAILED = FindingCode(
     "CHECK_FAILED",
     Severity.UNKNOWN,
     "health",
-    "A check has failed, or did not end in time. The cluster counts as unhealthy if that check could have"
-    " found it so.",
-    "ask again; if it stays, see that node's log",
+    "A health check has failed or timed out. If that check can report the cluster as unhealthy, the cluster"
+    " counts as unhealthy.",
+    "try again; if this persists, see that node's log",
 )
 NODE_NOT_CHECKED = FindingCode(
     "NODE_NOT_CHECKED",

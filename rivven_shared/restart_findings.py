@@ -15,8 +15,9 @@ RESTART_WOULD_FAIL: Final = FindingCode(
     "RESTART_WOULD_FAIL",
     Severity.ERROR,
     "restart",
-    "A node would not start again. It may hold the last copy of a key or certificate, so do not stop it.",
-    "fix what is named while the node runs; then run `rivven cluster check-restart`",
+    "A running node would fail to start if it were restarted. It may hold the last copy of a key or"
+    " certificate, so do not stop it.",
+    "fix the reported problem while the node runs; then run `rivven cluster check-restart`",
     exit_code=17,
 )
 RESTART_IN_DOUBT: Final = FindingCode(
@@ -24,7 +25,7 @@ RESTART_IN_DOUBT: Final = FindingCode(
     Severity.WARNING,
     "restart",
     "A node may not start again: a provider that it needs is unreachable, or its check has no result.",
-    "restart no node; bring back the provider, and ask again",
+    "do not restart any node; make the provider reachable, and check again",
     unhealthy=True,
 )
 RESTART_NOT_CHECKED: Final = FindingCode(
@@ -33,12 +34,17 @@ RESTART_NOT_CHECKED: Final = FindingCode(
     "restart",
     "A node is down or older than 0.7.0, so it cannot say whether it would start again.",
 )
-RESTART_SAFE: Final = FindingCode("RESTART_SAFE", Severity.OK, "restart", "A node would start again.")
+RESTART_SAFE: Final = FindingCode(
+    "RESTART_SAFE",
+    Severity.OK,
+    "restart",
+    "A running node has passed the restart check, so it would start again if it were restarted.",
+)
 
 RESTART_CODES: Final = (RESTART_WOULD_FAIL, RESTART_IN_DOUBT, RESTART_NOT_CHECKED, RESTART_SAFE)
 
 _STILL_CHECKING: Final = "is still checking whether it would start again"
-_NOT_ASKED: Final = {"down": "it is down", "unsupported": "its version does not tell"}
+_NOT_ASKED: Final = {"down": "it is down", "unsupported": "its version does not report this"}
 
 
 def judge_restarts(nodes: Iterable[NodeRestart]) -> Iterator[Finding]:

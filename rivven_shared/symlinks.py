@@ -26,7 +26,7 @@ class DanglingLink(OSError):
     """A symbolic link leads to no file. Its errno is not ENOENT, which callers take for "not there"."""
 
     def __init__(self, path: str, target: str) -> None:
-        words = f"the symbolic link points to {target}, which is missing: mount its volume, or mend the link"
+        words = f"the symbolic link points to {target}, which is missing: mount its volume, or fix the link"
         super().__init__(errno.ENOLINK, words, path)
         self.target = target
 

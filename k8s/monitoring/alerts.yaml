@@ -318,7 +318,7 @@ spec:
           for: 10m
           labels: {severity: warning}
           annotations:
-            summary: A work queue has dead letters that no redrive has passed.
+            summary: A work queue has dead letters that have not been sent back for another attempt.
           # What to do: Find out why the jobs have failed, and [redrive them](docs/use/dead-letters.md#send-them-back). To give them up,
           # trim the dead-letter topic.
         - alert: RivvenDeadLettersBlocked

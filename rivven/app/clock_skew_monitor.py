@@ -91,12 +91,14 @@ class ClockWatch:
             self._leaps = clock.leaps
             shown = timestamp(clock.own.now_ms())
             _log.warning(
-                "this machine's clock has leaped %s, to %s", _describe_offset(state.leap_ms, "back"), shown
+                "this machine's clock has jumped %s, to %s", _describe_offset(state.leap_ms, "back"), shown
             )
         skewed = abs(clock.skew_ms) > (LEAP_MS / 2 if self._skewed else LEAP_MS)
         if skewed and not self._skewed:
             way = _describe_offset(clock.skew_ms, "behind")
-            _log.warning("this machine's clock is %s, compared with the others: set all by NTP", way)
+            _log.warning(
+                "this machine's clock is %s, compared with the others: synchronize all clocks with NTP", way
+            )
         elif self._skewed and not skewed:
             _log.info("this machine's clock agrees with the others again")
         self._skewed = skewed

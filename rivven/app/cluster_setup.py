@@ -153,7 +153,7 @@ def recover(config: Config, *, dry_run: bool) -> Recovery:
     try:
         return asyncio.run(_recover(config, dry_run))
     except (RivvenError, OSError) as error:
-        hint = "mend that and run the command again, or recover another node"
+        hint = "fix that and run the command again, or recover another node"
         raise StartFailed(f"the cluster was not recovered: {error}", hint, ExitCode.STORAGE) from None
 
 

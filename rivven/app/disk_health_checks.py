@@ -14,11 +14,14 @@ DISK_IS_LIMIT: Final = FindingCode(
     "DISK_IS_LIMIT",
     Severity.WARNING,
     "disk",
-    "In the last minute, slow syncs have filled half of a node's time, or most of its syncs were very slow.",
-    "use a volume with syncs of 1 to 2 ms, 3,000 writes a second, and three times the load's MB/s",
+    "In the last minute, a node spent half of its time in slow fsyncs, or most of its fsyncs were very slow.",
+    "use a volume with an fsync latency of 1 to 2 ms, 3,000 write IOPS, and three times the workload's MB/s",
 )
 DISK_KEEPS_UP: Final = FindingCode(
-    "DISK_KEEPS_UP", Severity.OK, "disk", "A node's syncs of the last minute, which did not limit it."
+    "DISK_KEEPS_UP",
+    Severity.OK,
+    "disk",
+    "A node's fsync latency in the last minute. The disk was not a bottleneck.",
 )
 
 SHARED_FROM_FILES: Final = 2
@@ -51,4 +54,4 @@ def judge_syncs(node_id: int, figures: CommitFigures, wal: WalState) -> Finding:
     remedy = DISK_IS_LIMIT.remedy
     if wal in _WAL_REMEDIES and figures.files >= SHARED_FROM_FILES:
         remedy = f"{_WAL_REMEDIES[wal]}; or {remedy}"
-    return DISK_IS_LIMIT.finding(f"the disk is the limit: {text}", subject=subject, remedy=remedy)
+    return DISK_IS_LIMIT.finding(f"the disk is the bottleneck: {text}", subject=subject, remedy=remedy)

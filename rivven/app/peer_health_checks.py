@@ -16,12 +16,13 @@ CALLED_BY_OTHER_CLUSTER: Final = FindingCode(
     "CALLED_BY_OTHER_CLUSTER",
     Severity.ERROR,
     "cluster",
-    "Nodes that have this cluster's secret, but belong to another cluster, call a node. Usually that node has"
-    " lost its disk and founded a second cluster. The finding ends 30 seconds after the last call.",
-    "if the called node belongs to the callers' cluster: stop it, move its data directory and key store away,"
-    " and delete the file of its node.cluster_id_file, if any. Then name the callers in its cluster.join, run"
-    " `rivven cluster replace NODE` at one of them, and start it."
-    " Otherwise stop the callers, or remove that address from their cluster and their cluster.join",
+    "Nodes that have this cluster's secret, but belong to another cluster, try to connect to a node."
+    " Usually that node has lost its disk and bootstrapped a second cluster. The finding clears 30 seconds"
+    " after the last attempt.",
+    "if this node belongs to the cluster of the connecting nodes: stop it, move its data directory and key"
+    " store away, and delete the file of its node.cluster_id_file, if any. Then list those nodes in its"
+    " cluster.join, run `rivven cluster replace NODE` at one of them, and start it. Otherwise stop those"
+    " nodes, or remove that address from their cluster and their cluster.join",
     exit_code=ExitCode.CLUSTER,
 )
 
@@ -38,6 +39,6 @@ async def foreign_callers(context: CheckContext) -> AsyncIterator[Finding]:
     ):
         named = first_lines([f"node {each.node_id} at {each.host}" for each in callers], CALLERS_NAMED)
         yield CALLED_BY_OTHER_CLUSTER.finding(
-            f"node {s.config.node.id} belongs to cluster {s.storage.cluster_id}, but is called with its"
-            f" secret from cluster {cluster_id}: {', '.join(named)}"
+            f"node {s.config.node.id} belongs to cluster {s.storage.cluster_id}, but gets connections with"
+            f" its cluster secret from cluster {cluster_id}: {', '.join(named)}"
         )

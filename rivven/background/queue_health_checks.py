@@ -31,8 +31,8 @@ JOBS_DEAD: Final = FindingCode(
     "JOBS_DEAD",
     Severity.WARNING,
     "queue",
-    "A work queue has dead letters that no redrive has passed.",
-    "send them back with `rivven group redrive`, or give them up with `rivven topic trim`",
+    "A work queue has dead letters that have not been sent back for another attempt.",
+    "send them back with `rivven group redrive`, or discard them with `rivven topic trim`",
 )
 
 

@@ -42,7 +42,7 @@ ExpiryKind = Literal[
 Unusable = Literal["expired", "not_valid_yet", "wrong_name"]
 
 _WHAT: Final[dict[ExpiryKind, str]] = {
-    "certificate": "a certificate of the chain",
+    "certificate": "a certificate in the chain",
     "authority": "a certificate authority",
     "crl": "a CRL",
     "vault_token": "the Vault token",
@@ -146,9 +146,11 @@ class ExpiryList:
         try:
             found = await read()
         except Exception:  # noqa: BLE001 - later ends must be announced whatever became of this reading
-            _log.exception("the ends of %s could not be read", source)
+            _log.exception("the expiry dates of %s could not be read", source)
             last = self._by_source.get(source, Expiries())
-            found = Expiries(last.entries, [f"the ends of {source} are not known; see this node's log"])
+            found = Expiries(
+                last.entries, [f"the expiry dates of {source} are not known; see this node's log"]
+            )
         self.put(source, found)
 
     def _seconds_to_next_warning(self) -> float:
@@ -213,14 +215,14 @@ class _Followed:
 
 
 def time_left(left_ms: int) -> str:
-    """Says how long something still lasts, such as `ends in 3.0 days`."""
+    """Says how long something still lasts, such as `expires in 3.0 days`."""
     if left_ms <= 0:
-        return "has ended"
+        return "has expired"
     if left_ms < HOUR_MS:
-        return f"ends in {left_ms / 60_000:.1f} minutes"
+        return f"expires in {left_ms / 60_000:.1f} minutes"
     if left_ms < DAY_MS:
-        return f"ends in {left_ms / HOUR_MS:.1f} hours"
-    return f"ends in {left_ms / DAY_MS:.1f} days"
+        return f"expires in {left_ms / HOUR_MS:.1f} hours"
+    return f"expires in {left_ms / DAY_MS:.1f} days"
 
 
 def _warning_times(entry: Expiry) -> list[int]:

@@ -31,10 +31,10 @@ class BearerAuthentication:
         end = finish or _pass_through
         if text.startswith(OWN_PREFIX):
             if self.tokens is None:
-                return end(Rejected("an API token, which are not used here"))
+                return end(Rejected("the client sent an API token, but API tokens are not accepted here"))
             return end(self.tokens.verify(text, host=host, now_ms=now_ms))
         if self.jwts is None:
-            return end(Rejected("a bearer token that is no API token, and no issuer is configured"))
+            return end(Rejected("the bearer token is not an API token, and no issuer is configured"))
         return self.jwts.verify(text, host, now_ms, end)
 
 

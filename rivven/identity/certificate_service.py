@@ -142,7 +142,7 @@ class ClientCertificates:
             self._denied = self._fixed | _read(self._file)
         except (OSError, ValueError) as error:
             self._file.refused()
-            _log.error("%s: %s; the list before it stays in force", self._file.path, error_reason(error))
+            _log.error("%s: %s; the previous list stays in use", self._file.path, error_reason(error))
             return
         self._sessions.recheck_soon(f"{self._file.path} changed")
         self.log_warnings()

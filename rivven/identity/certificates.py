@@ -127,7 +127,10 @@ class CertificateAuthentication:
         if now_ms >= certificate.not_after_ms:
             return Rejected(f"the certificate of {certificate.names.distinguished_name} has expired")
         if any(name.endswith(NODE_DOMAIN) for name in certificate.names.dns_names):
-            return Rejected(f"the certificate of {certificate.names.distinguished_name} is that of a node")
+            return Rejected(
+                f"the certificate of {certificate.names.distinguished_name} belongs to a cluster node, not"
+                " to a client"
+            )
         reason = self._revoked(certificate.credential)
         return certificate if reason is None else Rejected(reason)
 

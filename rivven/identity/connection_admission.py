@@ -126,11 +126,11 @@ class ConnectionFairShares:
         origins = {peer_of(host): 1} if self._by_peer else _limit_keys_of(host)
         if principal != ANONYMOUS:
             if not self._all.fits(principal, 1, self._total_max):
-                return f"{principal} has its share of the {self._total_max} connections"
+                return f"{principal} has reached its share of the {self._total_max} connections"
             for origin, multiple in origins.items():
                 limit = multiple * self._per_peer_max
                 if not (self._of_origin.get(origin) or Ledger()).fits(principal, 1, limit):
-                    return f"{principal} has its share of the {limit} connections from {origin}"
+                    return f"{principal} has reached its share of the {limit} connections from {origin}"
         self._all.add(principal)
         for origin in origins:
             self._of_origin.setdefault(origin, Ledger()).add(principal)
@@ -298,7 +298,7 @@ class Admission:
             elif now - first.opened_at < UNAUTHENTICATED_SECONDS:
                 return False
             else:
-                first.abort("it has not logged in, and its place is needed")
+                first.abort("the client has not authenticated, and a new connection needs its slot")
                 return True
         return False
 

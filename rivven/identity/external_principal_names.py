@@ -129,7 +129,10 @@ def _problem_of_form(what: str, name: str) -> str | None:
     if not name or len(name) > NAME_CHARACTERS_MAX:
         return f"the {what} name {quote_untrusted(name)} is not 1 to {NAME_CHARACTERS_MAX} characters long"
     if name in RESERVED or not name.isprintable() or name != name.strip():
-        return f"the {what} name {quote_untrusted(name)} means something else here"
+        return (
+            f"the {what} name {quote_untrusted(name)} is reserved, or contains characters that are not"
+            " allowed"
+        )
     return None
 
 

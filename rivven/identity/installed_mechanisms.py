@@ -120,7 +120,10 @@ class _GuardedExchange:
         if isinstance(step, Challenge | Rejected):
             return step
         if not isinstance(step, Authenticated):
-            return Rejected(f"the mechanism's plug-in returned a {type(step).__name__}, which is no step")
+            return Rejected(
+                f"the mechanism's plug-in returned a {type(step).__name__}, which is not an authentication"
+                " step"
+            )
         names = self._mechanism.names_in(step.principal.realm)
         if names is None:
             return Rejected("there is no such tenant")

@@ -89,7 +89,7 @@ def _authzid(text: str | None) -> str | None:
     if text is None:
         return None
     if re.search(r"=(?!2C|3D)", text):
-        raise MalformedMessage("the authorisation identity is not escaped as it must be")
+        raise MalformedMessage("the authorization identity (authzid) is not escaped correctly")
     return text.replace("=2C", ",").replace("=3D", "=")
 
 
@@ -108,7 +108,7 @@ class OAuthBearerAuthenticator:
             return self._finish_failed_exchange(token)
         self._begun = True
         if not self._context.tls:
-            return Rejected("a bearer token on a connection without TLS (RFC 7628 4)")
+            return Rejected("the client sent a bearer token on a connection without TLS (RFC 7628 4)")
         try:
             message = parse_message(token)
         except MalformedMessage as error:
@@ -122,14 +122,14 @@ class OAuthBearerAuthenticator:
             if message.authzid in (None, name):
                 return verdict
             # The identity is left out, because it may be a password.
-            verdict = Rejected(f"the authorisation identity is not the principal {name}")
+            verdict = Rejected(f"the authorization identity (authzid) is not the principal {name}")
         self._failure = verdict.reason
         return Challenge(INVALID_TOKEN.encode(), failure=verdict.reason)
 
     def _finish_failed_exchange(self, token: bytes) -> Step:
         failure, self._failure = self._failure, None
         if failure is None or token != _ACKNOWLEDGEMENT:
-            return Rejected("a token after the end of the conversation")
+            return Rejected("the client sent a SASL message after the exchange had finished")
         return Rejected(failure, text=INVALID_TOKEN, reported=True)
 
 

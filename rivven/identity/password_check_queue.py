@@ -228,7 +228,7 @@ class PasswordVerifications:
         whole = user if tenant is None else f"{user}@{tenant[0]}"
         shown = shown_name(user, self._name_digest(whole), exists=users.find(user) is not None)
         if not _is_plausible_login(user, password):
-            return Rejected(f"a user name or password longer than any, or not a text (user {shown})")
+            return Rejected(f"the user name or password is too long, or is not valid text (user {shown})")
         identity = users.identity(user)
         verifier = users.password_verifier(user) or self._decoy(whole)
         key = user if tenant is None else f"@{tenant[0]}/{user}\0{tenant[1]}"  # No name has a zero.
@@ -236,7 +236,7 @@ class PasswordVerifications:
         right = await self._check_password(key, password, peer_of(host), identity, verifier)
         if right is None:
             # Do not call an unchecked password wrong. Clients retry after this answer.
-            reason = f"too many logins wait for their turn (user {shown} from {peer_of(host)})"
+            reason = f"too many logins are queued (user {shown} from {peer_of(host)})"
             return Rejected(reason, code=ErrorCode.REQUEST_TIMED_OUT, text=NO_ROOM_TEXT)
         if identity is None:
             return Rejected(f"wrong password (unknown user {shown})")

@@ -37,7 +37,7 @@ class PlainAuthenticator:
     def step(self, token: bytes, now_ms: int) -> Step | Deferred:
         """Parse the client's single PLAIN message and defer the password check."""
         if self._over:
-            return Rejected("a token after the end of the conversation")
+            return Rejected("the client sent a SASL message after the exchange had finished")
         self._over = True
         if not self._context.tls:
             return Rejected("PLAIN without TLS: the password was sent in the clear, change it")

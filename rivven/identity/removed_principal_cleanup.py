@@ -91,7 +91,7 @@ def stored_file_names(path: Path, secrets: FileSealer) -> tuple[StoredNames, byt
     except (OSError, ValueError, msgspec.DecodeError) as error:
         raise StartFailed(
             f"{path} cannot be read: {error}",
-            "restore the file, or remove it: suspended tokens and role memberships then count again",
+            "restore the file, or remove it: suspended tokens and role memberships then become valid again",
             ExitCode.DATA_DIRECTORY,
         ) from None
     awaits_sealing = secrets.encrypts and content == stored
@@ -268,8 +268,8 @@ class DepartureService:
             new = set(names)
             _warn(
                 [each for each in self._leavers.departures if each.principal in new and each in self._logged],
-                "%s is back in %s, but differs, so it counts as a namesake. The earlier tokens (%d) and"
-                " role memberships (%d) stay suspended, and will end",
+                "%s is back in %s, but differs, so it is treated as a new one with the same name. The"
+                " earlier tokens (%d) and role memberships (%d) stay suspended, and will end",
             )
 
     def _save_soon(self) -> None:
@@ -287,7 +287,9 @@ class DepartureService:
             try:
                 await asyncio.to_thread(write_private, self._path, stored)
             except OSError as error:
-                _log.warning("%s cannot be written, so a restart may miss a namesake: %s", self._path, error)
+                _log.warning(
+                    "%s cannot be written, so a restart may not detect a reused name: %s", self._path, error
+                )
             else:
                 self._saved = content
 

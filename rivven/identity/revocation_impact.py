@@ -103,9 +103,9 @@ class RevocationReview:
             return ""
         otherwise = ""
         if use.user in users_hit:
-            otherwise = "it rests on another credential"
+            otherwise = "it authenticated with another credential"
         elif use.owner in users_hit:
-            otherwise = f"it acts as {use.owner}, but does not rest on that user's credential"
+            otherwise = f"it acts as {use.owner}, but does not depend on that user's credential"
         return next(filter(None, (_near_miss(entry, each) for each in spellings)), otherwise)
 
     def weakening_warning(self, entry: Revocation) -> str:
@@ -113,7 +113,7 @@ class RevocationReview:
         earlier = self._image.of(Revocations).by_id.get(entry.id)
         if earlier is None or (earlier.issued_before_ms or 0) <= (entry.issued_before_ms or 0):
             return ""
-        return "it replaces a revocation with a later time, so JWTs issued between the two count again"
+        return "it replaces a revocation with a later time, so JWTs issued between the two are accepted again"
 
     @cached_property
     def uses(self) -> list[CredentialUse]:

@@ -176,21 +176,23 @@ class SaslExchange:
         """
         authenticator = self._authenticator
         if self.state is not SaslState.TOKENS or authenticator is None:
-            untimely = Rejected("SaslAuthenticate outside a conversation", code=ErrorCode.ILLEGAL_SASL_STATE)
+            untimely = Rejected(
+                "the client sent SaslAuthenticate outside a SASL exchange", code=ErrorCode.ILLEGAL_SASL_STATE
+            )
             return untimely if self.state is SaslState.AUTHENTICATED else self._fail(untimely)
         self._tokens += 1
         if len(token) > TOKEN_BYTES_MAX:
-            return self._fail(Rejected("a token larger than any mechanism needs"))
+            return self._fail(Rejected("the SASL message is larger than any mechanism needs"))
         step = authenticator.step(token, now_ms)
         return step if isinstance(step, Deferred) else self.conclude(step, now_ms)
 
     def conclude(self, step: Step, now_ms: int) -> Step:
         """Updates the state of the SASL exchange from an authenticator's result."""
         if self.state is not SaslState.TOKENS:
-            return self._fail(Rejected("an answer outside a conversation"))
+            return self._fail(Rejected("the mechanism answered outside a SASL exchange"))
         if isinstance(step, Challenge):
             if self._tokens >= TOKENS_MAX:
-                return self._fail(Rejected("too many tokens"))
+                return self._fail(Rejected("the client sent too many SASL messages"))
             return step
         if isinstance(step, Rejected):
             return self._fail(step)

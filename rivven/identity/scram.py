@@ -151,7 +151,7 @@ class ScramAuthenticator:
     def step(self, token: bytes, now_ms: int) -> Step:
         """Consume client-first, then client-final; anything else is rejected."""
         if self._over:
-            return Rejected("a token after the end of the conversation")
+            return Rejected("the client sent a SASL message after the exchange had finished")
         try:
             if self._offer is None:
                 return self._challenge(token, now_ms)

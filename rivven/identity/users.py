@@ -314,7 +314,7 @@ class UserConflict(Exception):
 
     def __init__(self, names: Sequence[str]) -> None:
         shown = ", ".join(names[:_NAMES_SHOWN_MAX]) + (", ..." if len(names) > _NAMES_SHOWN_MAX else "")
-        super().__init__(f"in the users file and in the metadata at once: {shown}")
+        super().__init__(f"defined both in the users file and in the metadata: {shown}")
         self.names = tuple(names)
 
 

@@ -155,7 +155,7 @@ class UsersFile:
         except (UsersFileError, UserConflict) as error:
             self._file.refused()
             self._metrics.users_file_reloaded(False)
-            _log.error("the users file is not taken over, its last good content counts: %s", error)
+            _log.error("the users file was not reloaded, so its last valid content stays in use: %s", error)
             return
         finally:
             self._password_files = passwords.paths

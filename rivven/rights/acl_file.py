@@ -79,7 +79,7 @@ def _parse_entry(entry: Any) -> list[AclBinding]:
         raise ValueError(f"an ACL must have the keys {', '.join(_KEYS)}")
     for key, value in entry.items():
         if not isinstance(value, str) or not value:
-            raise ValueError(f"{key}: must be a text that is not empty")
+            raise ValueError(f"{key}: must be a non-empty string")
     return [
         AclBinding(
             kind,

@@ -46,9 +46,15 @@ the client intended.
 """
 
 _WARNINGS = {
-    (Operation.ALTER, ResourceType.CLUSTER): "This makes an administrator, who can grant itself every right.",
-    (Operation.ALTER_CONFIGS, ResourceType.CLUSTER): "This allows changing the quotas and settings of all.",
-    (Operation.UNMASK, ResourceType.RULE): "This lifts a mask.",
+    (
+        Operation.ALTER,
+        ResourceType.CLUSTER,
+    ): "This makes the user an administrator, who can grant itself every permission.",
+    (
+        Operation.ALTER_CONFIGS,
+        ResourceType.CLUSTER,
+    ): "This allows changing the quotas and settings of the whole cluster.",
+    (Operation.UNMASK, ResourceType.RULE): "This allows reading masked fields unmasked.",
     (
         Operation.ERASE,
         ResourceType.TOPIC,
@@ -97,7 +103,9 @@ class Adviser:
             warning = _WARNINGS.get((action.operation, action.resource_type), "")
             return Advice(tuple(map(self._with_realm_option, remedies)), warning=warning)
         if RBAC in self._engines and host != WILDCARD:
-            return Advice(note="A role holds for every address. Ask without an address to get one advised.")
+            return Advice(
+                note="A role applies to every client address. Omit the address to get a suggested role."
+            )
         return Advice(note="No ACL or role of this broker can allow only this.")
 
     def _with_realm_option(self, remedy: Remedy) -> Remedy:
@@ -136,16 +144,16 @@ def _why_no_exact_rule(member: str, action: Action) -> str:
     """Returns why no ACL or role can allow exactly this action, or "" if one can."""
     word = TYPE_WORDS[action.resource_type]
     if action.operation in RBAC_ACTIONS.values():
-        return "Only the roles of a tenant hold this right. `rivven rbac create` gives it to one."
+        return "Only the roles of a tenant can have this permission. `rivven rbac create` gives it to one."
     if not action.resource_name:
         return f"The request names no {word}."
     if action.resource_name == WILDCARD:
         if (action.operation, action.resource_type) == (Operation.WRITE, ResourceType.TOPIC):
             return (
-                "An ACL on topic:* would open every topic. A producer that is refused its id needs WRITE "
-                "on only one topic. Ask about the topic that it writes to."
+                "An ACL on topic:* would grant access to every topic. A producer that is refused its id"
+                " needs WRITE on only one topic. Ask about the topic that it writes to."
             )
-        return f"An ACL on {word}:* would open every {word}. Ask about one by its name."
+        return f"An ACL on {word}:* would grant access to every {word}. Ask about one by its name."
     if (action.operation, action.resource_type) == (Operation.CREATE, ResourceType.CLUSTER):
         return "CREATE on the cluster would allow creating every topic. Ask about the topic by its name."
     if member.partition(":")[2] == WILDCARD:

@@ -33,7 +33,7 @@ from rivven.types import WILDCARD, AclBinding, Operation, Principal, ResourceTyp
 
 _LACKING = re.compile(r"record does not have the attribute `(\w+)`")
 
-_NOT_IN_SCHEMA = Decision.no_opinion("policies have no word for it")
+_NOT_IN_SCHEMA = Decision.no_opinion("the Cedar schema does not cover this operation on this resource type")
 
 
 @dataclass(frozen=True, slots=True)

@@ -138,14 +138,14 @@ def _parse_test(entry: Any, number: int) -> PolicyTest:
 def _parse_text(entry: dict[str, Any], key: str) -> str:
     value = entry.get(key)
     if not isinstance(value, str) or not value:
-        raise ValueError(f"{key}: must be a text that is not empty")
+        raise ValueError(f"{key}: must be a non-empty string")
     return value
 
 
 def _parse_texts(entry: dict[str, Any], key: str) -> tuple[str, ...]:
     values = entry.get(key) or []
     if not isinstance(values, list) or not all(isinstance(value, str) for value in values):
-        raise ValueError(f"{key}: must be a list of texts")
+        raise ValueError(f"{key}: must be a list of strings")
     return tuple(values)
 
 

@@ -80,7 +80,7 @@ class RolesFile:
             roles = self._load()
         except ValueError as error:
             self._file.refused()
-            _log.error("the changed roles file is not used, the roles from before stay: %s", error)
+            _log.error("the changed roles file is not used, so the previous roles stay in use: %s", error)
         else:
             _log.info("roles file loaded: %d roles, %d bindings", len(roles.roles), len(roles.bindings))
             self.changed()

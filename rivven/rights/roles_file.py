@@ -102,7 +102,7 @@ class _Reader:
     def texts(self, value: Any, path: Path) -> tuple[str, ...]:
         """Checks that a value of the roles file is a list of strings, and returns them."""
         if not isinstance(value, list) or not all(isinstance(item, str) for item in value):
-            raise self.problem(path, "actions, users and groups must be a list of texts")
+            raise self.problem(path, "actions, users and groups must be a list of strings")
         return tuple(value)
 
 

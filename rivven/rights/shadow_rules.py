@@ -85,7 +85,7 @@ class AclFile:
             self._bindings = await asyncio.to_thread(self._load)
         except ValueError as error:
             self._file.refused()
-            _log.error("the candidate's ACLs are not used, those from before stay: %s", error)
+            _log.error("the candidate's ACLs are not used, so the previous ones stay in use: %s", error)
             return
         self._version += 1
         _log.info("ACLs of the candidate loaded: %d", len(self._bindings))

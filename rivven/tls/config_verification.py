@@ -307,7 +307,10 @@ def _check_crls(tls: TlsConfig, where: str, now: datetime) -> Iterator[TlsFindin
     verdict_when_expired = PROBLEM if tls.crl_expired == "reject" else WARNING
     for facts in revocation_list_facts(path):
         ends = facts.next_update or now
-        text = f"the list of {facts.issuer} counts to {ends:%Y-%m-%d %H:%M} UTC, {len(facts.revoked)} revoked"
+        text = (
+            f"the CRL of {facts.issuer} is valid until {ends:%Y-%m-%d %H:%M} UTC, {len(facts.revoked)}"
+            " revoked"
+        )
         verdict = WARNING if ends - now <= crl_notice_period(facts) else OK
         yield TlsFinding(key, path, verdict_when_expired if ends <= now else verdict, text)
 
@@ -367,7 +370,7 @@ def _expiry_finding(
 ) -> TlsFinding:
     first = min(facts, key=lambda fact: fact.dates.not_after)
     soon = first.dates.not_after - now <= within
-    text = f"counts to {_format_expiry(first)} ({first.subject})"
+    text = f"valid until {_format_expiry(first)} ({first.subject})"
     return TlsFinding(key, path, WARNING if soon else OK, text)
 
 

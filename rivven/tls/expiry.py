@@ -77,7 +77,7 @@ class ExpiryWatch:
                     continue
                 refused = section.settings.crl_expired == "reject"
                 effect = "its certificates are refused" if refused else "it is used all the same"
-                why = f"{section.where}.crl_path: the list of {crl.issuer} has expired: {effect}"
+                why = f"{section.where}.crl_path: the CRL of {crl.issuer} has expired: {effect}"
                 _log.error("%s", why)
                 self._lists_expired(why)
 

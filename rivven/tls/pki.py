@@ -409,7 +409,7 @@ def _validity(lifetime: timedelta, authority: Authority, now: datetime) -> tuple
         raise PkiError(f"the authority has ended on {first_end:%Y-%m-%d}: rotate the authority")
     if ends > first_end:
         raise PkiError(
-            f"the certificate would outlive its authority, which ends in {(first_end - now).days} days: "
+            f"the certificate would outlive its authority, which expires in {(first_end - now).days} days: "
             "give a shorter lifetime, or rotate the authority first"
         )
     return starts, ends

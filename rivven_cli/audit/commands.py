@@ -126,7 +126,7 @@ def verify(
     only: tuple[int, ...],
     output: str,
 ) -> int:
-    """Verify each hash chain, and report every edited, removed, added or moved line.
+    """Verify each audit log's hash chain, and report every edited, removed, added or moved line.
 
     Exits with code 7 if verification fails. A truncated end or a completely rewritten chain is detected only
     with --head, or by the signatures as long as the signing key is not compromised.
@@ -241,7 +241,7 @@ def tail(
     output: str,
     **filters: str | None,
 ) -> None:
-    """Show the last events."""
+    """Show the latest audit events."""
     conditions = _filter_conditions(filters)
     if (
         asked := _events_from_brokers(session, files, remote, only, RemoteSearch(conditions, lines, follow))
@@ -450,7 +450,7 @@ def save(
     key: Path | None,
     output: str,
 ) -> None:
-    """Copy the trails of running nodes, or one from its disk, and check each against the cluster's head.
+    """Copy audit logs from running nodes or a disk, and verify each against the hash stored in the cluster.
 
     Each gets a private folder in DIRECTORY, which `search` and `verify` read. Saving again extends a copy.
     """

@@ -14,7 +14,7 @@ from rivven_client.admin import rest
 @output_option
 @pass_session
 def clear_refusals(session: CliSession, name: str, output: str) -> None:
-    """Let all nodes ask the password provider again about NAME's refused passwords.
+    """Clear all nodes' cache of NAME's rejected passwords, so that the password provider is asked again.
 
     A node remembers a refused password for 15 minutes, even the right one of a locked account. Run this after
     you have unlocked the account in the directory. NAME may also be the broker's own `bind_dn`.

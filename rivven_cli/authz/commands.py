@@ -299,7 +299,7 @@ def _print_operation(operation: OperationInfo, options: list[str]) -> None:
     for verdict in operation["verdicts"]:
         click.echo(visible(f"    {verdict['engine']}: {verdict['verdict']}: {verdict['reason']}"))
     for denial in operation["denials"]:
-        click.echo(visible(f"    in the way: {denial['engine']}: {denial['reason']}"))
+        click.echo(visible(f"    denied by {denial['engine']}: {denial['reason']}"))
     for remedy in operation["remedies"]:
         click.echo(visible(f"    would allow it: {add_options(remedy['command'], options)}"))
     if note := operation.get("note") or operation.get("warning"):
@@ -307,6 +307,6 @@ def _print_operation(operation: OperationInfo, options: list[str]) -> None:
     for following in operation.get("next", ()):
         lead = f"    next, to {following['purpose']}"
         for denial in following["denials"]:
-            click.echo(visible(f"{lead}: in the way: {denial['engine']}: {denial['reason']}"))
+            click.echo(visible(f"{lead}: denied by {denial['engine']}: {denial['reason']}"))
         for remedy in following["remedies"]:
             click.echo(visible(f"{lead}: {add_options(remedy['command'], options)}"))

@@ -95,7 +95,10 @@ def create(session: CliSession, /, source: Path, dry_run: bool, output: str, **g
 @output_option
 @pass_session
 def alter(session: CliSession, /, name: str, source: Path | None, output: str, **given: Any) -> None:
-    """Replace the credentials or the patterns of the bridge NAME. Copying keeps its position."""
+    """Replace the credentials, or the topic and group patterns, of the bridge NAME.
+
+    Copying keeps its position.
+    """
     given["properties"] = source and bridges.source_properties(source)
     if all(value is None for value in given.values()):
         raise click.UsageError("Give --from, --topics or --groups.")

@@ -39,7 +39,7 @@ def _split_at_commas(given: tuple[str, ...]) -> list[str]:
     return [word for each in given for word in map(str.strip, each.split(",")) if word]
 
 
-@click.command(short_help="At the source: let a bridge read topics.")
+@click.command(short_help="On the source cluster: allow a bridge to mirror topics.")
 @click.argument("name")
 @click.option(
     "--topics", multiple=True, required=True, metavar="PATTERN", help="A name, or a prefix and *; repeatable."
@@ -125,14 +125,14 @@ def allow(
 @output_option
 @pass_session
 def consents(session: CliSession, all_: bool, output: str) -> None:
-    """At the source: list the consents to bridges."""
+    """On the source cluster: list the consents, which allow bridges to mirror topics."""
     found = rest.list_consents(session.admin)
     show_rows(
         output, [_row(each) for each in found if all_ or each["state"] in ("active", "refused")], _COLUMNS
     )
 
 
-@click.command(short_help="At the source: revoke a consent.")
+@click.command(short_help="On the source cluster: revoke a bridge's consent to mirror topics.")
 @click.argument("name")
 @yes_option
 @dry_run_option

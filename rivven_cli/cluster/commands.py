@@ -142,7 +142,7 @@ def drain(
     dry_run: bool,
     output: str,
 ) -> None:
-    """Move a node's leaderships and replicas to the others, and wait until it is empty."""
+    """Move all leaderships and replicas off a node to decommission it, and wait until it is empty."""
     if within is not None and (undo or no_wait):
         raise click.UsageError("--within cannot be combined with --undo or --no-wait.")
     if undo and throttle is not None:
@@ -252,7 +252,10 @@ def remove(
 @output_option
 @pass_session
 def replace(session: CliSession, node: int, force: bool, yes: bool, dry_run: bool, output: str) -> None:
-    """Declare the disk of a stopped node lost. The node can then rejoin with an empty disk or a backup."""
+    """Declare a stopped node's disk lost, so that the node can rejoin with an empty data directory.
+
+    The node can then rejoin with an empty disk or a backup.
+    """
     rest.replace_node(session.admin, node, body={"force": force, "dry_run": True})
     unsaved = warn_of_trails(session, [node])
     if not dry_run:
@@ -273,12 +276,17 @@ def replace(session: CliSession, node: int, force: bool, yes: bool, dry_run: boo
 @output_option
 @pass_session
 def upgrade(session: CliSession, yes: bool, dry_run: bool, output: str) -> None:
-    """Raise the cluster to the newest level that all nodes support. Older versions then cannot join."""
+    """Finalize an upgrade: raise the cluster's feature level to the newest that all nodes support.
+
+    Older versions then cannot join.
+    """
     levels = rest.upgrade_cluster(session.admin, body={"dry_run": True})
     if levels["before"] != levels["after"] and not dry_run:
         confirm(f"Raise the level to {levels['after']}? It cannot be lowered again.", yes)
         levels = rest.upgrade_cluster(session.admin)
-    message = f"the cluster {_is_or_are(dry_run)} at level {levels['after']}, the newest that all nodes know"
+    message = (
+        f"the cluster {_is_or_are(dry_run)} at level {levels['after']}, the newest that all nodes support"
+    )
     report_done(output, message, levels)
 
 

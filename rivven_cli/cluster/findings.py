@@ -30,7 +30,7 @@ from rivven_shared.restart_findings import (
     judge_restarts,
 )
 
-_TOO_OLD = "their version does not tell"
+_TOO_OLD = "their version does not report this"
 _LONGEST_SECONDS = 90.0
 """The most time that the route gives its checks."""
 
@@ -109,7 +109,7 @@ def _of_cluster(session: CliSession) -> Iterable[Finding]:
 def _of_configuration(session: CliSession) -> Iterable[Finding]:
     check = fetch_config_check(session)
     if check is None:
-        text = f"it is unknown whether the nodes run their configuration: {_TOO_OLD}"
+        text = f"it is unknown whether the nodes have applied their configuration: {_TOO_OLD}"
         return [CONFIG_UNKNOWN.finding(text, subject=ALL_NODES, remedy="upgrade them")]
     return judge_configuration(check)
 

@@ -50,7 +50,9 @@ def join(
     ready_file: Path | None,
     processes: int | None,
 ) -> int:
-    """Run this machine as a node, in the foreground. HOST:PORT is the cluster listener of a member.
+    """Join a cluster, and run this machine as one of its nodes in the foreground.
+
+    HOST:PORT is the cluster listener of a member.
 
     Later starts may use this command or `rivven server`.
     """

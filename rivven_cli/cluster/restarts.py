@@ -107,7 +107,7 @@ class RestartGuard:
         """The first thing that the last answer held against a restart, and what to do."""
         for node in self.nodes:
             for each in restart_objections(node):
-                return each.text, f"{each.remedy}; to go on regardless, add --no-restart-check"
+                return each.text, f"{each.remedy}; to continue anyway, add --no-restart-check"
         return None
 
 
@@ -122,7 +122,9 @@ class RestartGuard:
 @output_option
 @pass_session
 def check_restart(session: CliSession, losses_only: bool, output: str) -> None:
-    """Check that every running node would start again. Exits with code 17 if one would not.
+    """Check that every running node would start again if it were restarted.
+
+    Exits with code 17 if one would not.
 
     Unlike `status --wait`, it does not check replicas, and does not wait for a fix.
     """
@@ -138,7 +140,11 @@ def check_restart(session: CliSession, losses_only: bool, output: str) -> None:
     objecting = [node for node in nodes if blocks_restart(node)]
     blocked = nodes_that_may_lose(session, objecting) if losses_only else [node["id"] for node in objecting]
     if objecting and not blocked:
-        click.echo("no loss is known, so go on if the new configuration mends what is named above", err=True)
+        click.echo(
+            "a restart is not known to lose keys, certificates or data, so continue if the new"
+            " configuration fixes the problems above",
+            err=True,
+        )
     if blocked:
         reason = f"do not restart {format_nodes(blocked)}"
-        raise CommandFailed(reason, "fix what is named above while the broker runs", Exit.CLUSTER)
+        raise CommandFailed(reason, "fix the problems above while the broker runs", Exit.CLUSTER)

@@ -73,8 +73,19 @@ def status(
 ) -> None:
     """Show the nodes, what needs attention, and what to do next.
 
-    The cluster is healthy unless a check has found an error, a node does not answer, or the nodes do not run
-    their files. --wait waits for less, so that a change or a repair can be rolled out node by node.
+    `healthy` is true unless a health check has found an error, a node does not answer, or a node has not
+    applied its configuration files.
+
+    `whole` is true if all nodes are up, all replicas are in sync, no partition is being reassigned, no
+    coordinator is loading, and no two nodes advertise the same address.
+
+    `bears_losses` is how many more machines can fail before the controller quorum is lost.
+    `topics_that_bear_fewer` names the topics that would reject writes with acks=all after fewer failures.
+
+    `level` is the cluster's feature level, like Kafka's metadata.version. The column `leads` counts the
+    partitions that a node leads.
+
+    --wait does not wait for `healthy`, so that a rolling restart can deliver a change or a repair.
     """
     if within is not None and not wait:
         raise click.UsageError("--within can only be used with --wait.")
@@ -131,10 +142,10 @@ def _config_problems(session: CliSession, found: ClusterInfo) -> list[ConfigFind
     try:
         if (check := fetch_config_check(session)) is not None:
             return check["problems"]
-        reason, step = "their version does not tell", "upgrade them"
+        reason, step = "their version does not report this", "upgrade them"
     except ClientFailed as failure:
         reason, step = failure.reason, "ask again"
-    problem = f"it is unknown whether the nodes run their configuration: {reason}"
+    problem = f"it is unknown whether the nodes have applied their configuration: {reason}"
     nodes = [node["id"] for node in found["nodes"]]
     return [{"kind": "unknown", "nodes": nodes, "key": None, "problem": problem, "next": step}]
 

@@ -122,7 +122,7 @@ def get(session: CliSession, name: str, key: str, output: str) -> None:
 @output_option
 @pass_session
 def put(session: CliSession, name: str, key: str, value: str | None, ttl: int | None, output: str) -> None:
-    """Store VALUE, or else the standard input."""
+    """Store VALUE, or else the standard input, under a key of a cache."""
     from rivven_client.cache import entry_names
 
     query = None if ttl is None else {"ttl": f"{ttl}ms"}

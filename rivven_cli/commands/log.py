@@ -247,7 +247,7 @@ def _unrepairable_damage(found: Repair, path: Path) -> list[_Remaining]:
         hint = "a start would still take this partition offline: repair its directory too"
     remaining += [_Remaining(refusal.message, hint) for refusal in found.still_refused]
     if path.is_dir() and (damage := metadata_damage(OsFiles(), str(path))):
-        hint = "a repair cannot mend the metadata: see docs/reference/restoring-files.md"
+        hint = "a repair cannot fix the metadata: see docs/reference/restoring-files.md"
         remaining.append(_Remaining(f"{damage.path}: {damage.reason}", hint))
     return remaining
 

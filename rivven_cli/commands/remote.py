@@ -183,7 +183,7 @@ def _show_status(found: RemoteStatus) -> None:
 @output_option
 @pass_session
 def verify(session: CliSession, topic: str | None, quick: bool, output: str) -> None:
-    """Find missing, altered and unknown objects. Nothing is deleted."""
+    """Find missing, altered and unknown objects in remote storage. Nothing is deleted."""
     from rivven_client.admin.remote_storage import ANSWER_SECONDS, verify_bucket
 
     with _needing_a_bucket():

@@ -79,7 +79,10 @@ def create(
     dry_run: bool,
     output: str,
 ) -> None:
-    """Revoke one credential. Sessions that use it are closed within a second."""
+    """Revoke a client certificate, a JWT, or all JWTs of a user.
+
+    Sessions that use it are closed within a second.
+    """
     from rivven_cli.access_removal import AccessChange
     from rivven_client.admin.revocations import create_revocation
 

@@ -39,7 +39,10 @@ def list_sources(session: CliSession, output: str) -> None:
 @output_option
 @pass_session
 def delete(session: CliSession, name: str, dry_run: bool, output: str) -> None:
-    """Remove the retired source NAME from the list and the metrics. Its slot and topics are kept."""
+    """Remove the retired source connector NAME from the list and the metrics.
+
+    Its slot and topics are kept.
+    """
     if dry_run:
         sources.forget_source(session.admin.dry_run(), name)
         report_dry_run(output, f"take the source {name} off the list", {"name": name})

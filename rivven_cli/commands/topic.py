@@ -524,7 +524,7 @@ def export(session: CliSession, name: str, to: str, unmask: tuple[str, ...], out
 @output_option
 @pass_session
 def unexport(session: CliSession, name: str, to: str, dry_run: bool, output: str) -> None:
-    """Withdraw an export."""
+    """Stop sharing a topic with another namespace."""
     from rivven_client.admin.topic_sharing import withdraw_export
 
     if dry_run:
@@ -561,7 +561,7 @@ def import_(session: CliSession, source: str, alias: str | None, output: str) ->
 @output_option
 @pass_session
 def unimport(session: CliSession, name: str, dry_run: bool, output: str) -> None:
-    """Withdraw an import. The topic stays with its owner."""
+    """Remove an imported topic from this namespace. The topic stays with its owner."""
     if dry_run:
         rest.delete_import(session.admin.dry_run(), name)
         report_dry_run(output, f"withdraw the import {name}", {"alias": name})

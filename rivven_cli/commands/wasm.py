@@ -145,7 +145,7 @@ def trust(session: CliSession, file: Path, name: str | None, output: str) -> Non
 @output_option
 @pass_session
 def distrust(session: CliSession, key_id: str, dry_run: bool, output: str) -> None:
-    """Stop trusting a vendor. Transforms with its modules stop."""
+    """Stop trusting a vendor's key for signing Wasm modules. Transforms with its modules stop."""
     if dry_run:
         rest.delete_vendor(session.admin.dry_run(), key_id)
         report_dry_run(output, f"stop trusting the vendor's key {key_id}", {"key_id": key_id})
@@ -171,7 +171,10 @@ def vendors(session: CliSession, output: str) -> None:
 @output_option
 @pass_session
 def import_(session: CliSession, file: BinaryIO, output: str) -> None:
-    """Import a module. The broker verifies the vendor's signature, and the cluster countersigns."""
+    """Upload a signed Wasm module to the cluster.
+
+    The broker verifies the vendor's signature, and the cluster countersigns.
+    """
     from rivven_client.admin.wasm import IMPORT_SECONDS, SENT_BYTES_MAX
 
     made = rest.import_module(session.admin_with_timeout(IMPORT_SECONDS), body=file.read(SENT_BYTES_MAX))
@@ -243,7 +246,7 @@ def revoke(
 @output_option
 @pass_session
 def key_(session: CliSession, output: str) -> None:
-    """Print the cluster's public key, which runners pin."""
+    """Print the cluster's public key, with which `rivven connect` verifies Wasm modules."""
     from rivven_shared.wasm_signatures import public_key, public_pem
 
     found = rest.wasm_key(session.admin)

@@ -48,7 +48,7 @@ def id_findings(connection: Connection, ids: Mapping[str, str]) -> Iterator[Find
         use, tried = _USES[setting], f"{setting}={name}"
         need = use.action, f"{use.kind}:{name}"
         if "${" in name:
-            yield skipped(use.check, tried, "it has a variable", "write the value into the file")
+            yield skipped(use.check, tried, "the value contains a variable", "write the value into the file")
             continue
         try:
             allowed = _may_use_id(connection, use, name)
@@ -63,7 +63,9 @@ def id_findings(connection: Connection, ids: Mapping[str, str]) -> Iterator[Find
             yield passed(use.check, tried, f"the user may {use.words}")
         else:
             cure = denial_hint(connection.profile, connection.timeout_s / 3, [need])
-            cure = cure or "its rights allow it, so see the log and the level of the cluster"
+            cure = cure or (
+                "the user's permissions allow it, so check the broker's log and the cluster's feature level"
+            )
             denied = CLIENT_ID_DENIED.finding(f"the user may not {use.words}", subject=tried, remedy=cure)
             yield replace(denied, area=use.check)
 

@@ -20,7 +20,7 @@ PORT_UNREACHABLE: Final = FindingCode(
     "PORT_UNREACHABLE",
     Severity.ERROR,
     "port",
-    "The port of a bootstrap server takes no connection.",
+    "The port of a bootstrap server accepts no connections.",
     "check that the broker runs, and the route to this address",
     exit_code=Exit.UNREACHABLE,
 )
@@ -45,20 +45,20 @@ TLS_UNVERIFIED: Final = FindingCode(
     Severity.WARNING,
     "tls",
     "The profile does not verify the server's certificate.",
-    "remove enable.ssl.certificate.verification, and name the authority as ssl.ca.location",
+    "remove enable.ssl.certificate.verification, and set ssl.ca.location to the CA certificate",
 )
 TLS_ENDS_SOON: Final = FindingCode(
     "TLS_ENDS_SOON",
     Severity.WARNING,
     "tls",
-    "A certificate that the server shows is due for renewal.",
-    "renew the server's certificate before it ends",
+    "A certificate that the server presents is due for renewal.",
+    "renew the server's certificate before it expires",
 )
 LOGIN_FAILED: Final = FindingCode(
     "LOGIN_FAILED",
     Severity.ERROR,
     "login",
-    "The broker refuses the login, or speaks another security protocol. The exit code follows the cause.",
+    "The broker refuses the login, or speaks another security protocol. The exit code depends on the cause.",
     "correct the credentials, sasl.mechanism or security.protocol",
     exit_code=Exit.AUTHENTICATION,
 )
@@ -81,15 +81,15 @@ ADVERTISED_UNUSABLE: Final = FindingCode(
     Severity.ERROR,
     "broker",
     "An advertised address cannot be reached, belongs to several brokers, or leads to another cluster. The"
-    " exit code follows the cause.",
-    "advertise for each broker a host and port at which clients reach that very broker",
+    " exit code depends on the cause.",
+    "advertise for each broker a host and port at which clients reach that specific broker",
     exit_code=Exit.UNREACHABLE,
 )
 RECORD_FAILED: Final = FindingCode(
     "RECORD_FAILED",
     Severity.ERROR,
     "record",
-    "The test record cannot be written, or does not come back. The exit code follows the cause.",
+    "The test record cannot be written, or cannot be read back. The exit code depends on the cause.",
     "remove the cause that the finding names",
     exit_code=Exit.FAILED,
 )
@@ -105,7 +105,7 @@ CLIENT_CLOCK_DIFFERS: Final = FindingCode(
     Severity.WARNING,
     "clock",
     "The clocks of the broker and of this machine differ by a second or more.",
-    "set both by NTP",
+    "synchronize both clocks with NTP",
 )
 CLIENT_ID_DENIED: Final = FindingCode(
     "CLIENT_ID_DENIED",
@@ -113,7 +113,7 @@ CLIENT_ID_DENIED: Final = FindingCode(
     "group",
     "The user may not use the `group.id` of the client's file. For its `transactional.id`, the line is named"
     " `txn`.",
-    "grant the right that the finding names",
+    "grant the permission that the finding names",
     exit_code=Exit.DENIED,
 )
 PROBE_PASSED: Final = FindingCode(
@@ -123,7 +123,7 @@ PROBE_SKIPPED: Final = FindingCode(
     "PROBE_SKIPPED",
     Severity.UNKNOWN,
     "health",
-    "A step was not tried, for lack of a right or a setting. Or the Admin API gave no findings.",
+    "A step was skipped because a permission or a setting is missing, or the Admin API returned no findings.",
 )
 HEALTHY: Final = FindingCode(
     "HEALTHY",

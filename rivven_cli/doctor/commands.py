@@ -44,8 +44,8 @@ CLOCKS_APART_MS = 1_000
 """The clock skew above which tokens, certificates and offset look-ups by time begin to go wrong."""
 
 _CURES = {
-    "certificate required": "the broker wants a client certificate: set ssl.certificate.location",
-    "alert unknown ca": "the broker does not trust the authority of the client certificate",
+    "certificate required": "the broker requires a client certificate: set ssl.certificate.location",
+    "alert unknown ca": "the broker does not trust the CA of the client certificate",
     "alert certificate": "the broker refuses the client certificate; see it with `rivven tls inspect`",
     "mechanisms:": "set sasl.mechanism to one of those that the broker supports, or let it offer this one",
 }
@@ -176,7 +176,7 @@ def _check_advertised_address(connection: Connection, server: ServerAddress, rep
 def _advertised_address_hint(server: ServerAddress, failed: Finding) -> str:
     """Explains where an address comes from that nobody has typed, and names the setting."""
     cure = (
-        "the bootstrap server answers, but sends clients on to this address: set the advertised listeners"
+        "the bootstrap server answers, but advertises this address to clients: set the advertised listeners"
         " (Rivven's listeners[].advertised) to a host and port that clients can reach"
     )
     if server.is_loopback:
@@ -289,13 +289,19 @@ def _round_trip(session: CliSession, topic: str, report: CheckReport, *, is_name
         explained = (
             explain_policy_violation(session, failure) if failure.code == "POLICY_VIOLATION" else failure
         )
-        report.add(_failure_finding(f"to {topic} and back", explained, is_named=is_named))
+        report.add(_failure_finding(f"round trip through {topic}", explained, is_named=is_named))
         return
     if received is None or received.value != value:
         cure = "does something delete or change records there?"
-        report.add(RECORD_FAILED.finding("another came back", subject=f"to {topic} and back", remedy=cure))
+        report.add(
+            RECORD_FAILED.finding(
+                "the consumed record differs from the produced one",
+                subject=f"round trip through {topic}",
+                remedy=cure,
+            )
+        )
         return
-    report.add(passed("record", f"to {topic} and back", "the same"))
+    report.add(passed("record", f"round trip through {topic}", "produced and consumed"))
     report.add(_check_clock(connection, topic, received.timestamp_ms, before, after))
 
 
@@ -308,8 +314,10 @@ def _failure_finding(tried: str, failure: ClientFailed, *, is_named: bool) -> Fi
     cure = failed.hint
     if failure.kind is FailureKind.DENIED:
         if not is_named:
-            return skipped("record", tried, failure.reason, "name one for the test with --topic")
-        cure = "the user needs produce and consume on this topic; `rivven authz describe` lists its rights"
+            return skipped("record", tried, failure.reason, "name a topic for the test with --topic")
+        cure = (
+            "the user needs produce and consume on this topic; `rivven authz describe` lists its permissions"
+        )
     return replace(RECORD_FAILED.finding(failure.reason, subject=tried, remedy=cure), exit_code=failed.code)
 
 
@@ -322,12 +330,16 @@ def _check_clock(connection: Connection, topic: str, stamp: int, before: int, af
     except ClientFailed:
         by = None
     if by != "LogAppendTime":
-        return skipped("clock", "the broker's", f"{topic} keeps the times of its producers")
+        return skipped(
+            "clock",
+            "the broker's clock",
+            f"{topic} uses producer timestamps (CreateTime), so the clocks cannot be compared",
+        )
     apart = stamp - min(max(stamp, before), after)
     if abs(apart) < CLOCKS_APART_MS:
-        return passed("clock", "the broker's", "as here, to the second")
+        return passed("clock", "the broker's clock", "within one second of this machine's clock")
     text = f"{abs(apart) / 1000:.1f} s {'ahead of' if apart > 0 else 'behind'} this machine's"
-    return CLIENT_CLOCK_DIFFERS.finding(text, subject="the broker's")
+    return CLIENT_CLOCK_DIFFERS.finding(text, subject="the broker's clock")
 
 
 def _now_ms() -> int:

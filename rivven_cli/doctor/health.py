@@ -25,7 +25,7 @@ def health_findings(session: CliSession) -> Iterator[Finding]:
     try:
         # The right is asked for first, because a refused request would be audited as a denial.
         if not is_allowed(session.connection, "describe", "cluster"):
-            raise ClientFailed("its checks need Describe on the cluster", FailureKind.DENIED)
+            raise ClientFailed("the health checks need Describe on the cluster", FailureKind.DENIED)
         realm = session.admin.find_realm()
         found = fetch_findings(session, thorough=True)
     except ClientFailed as failure:

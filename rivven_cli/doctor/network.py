@@ -109,7 +109,9 @@ def _check_tls(server: ServerAddress, settings: Mapping[str, str], timeout_s: fl
     from rivven_client.tls_handshake import shake_hands, tls_context
 
     if settings.get("enable.ssl.certificate.verification", "true").lower() == "false":
-        return TLS_UNVERIFIED.finding("the profile trusts whoever answers", subject=str(server))
+        return TLS_UNVERIFIED.finding(
+            "the profile does not verify the server's certificate", subject=str(server)
+        )
     try:
         context = tls_context(settings)
     except OSError as error:  # This includes ssl.SSLError.
@@ -123,7 +125,7 @@ def _check_tls(server: ServerAddress, settings: Mapping[str, str], timeout_s: fl
     except OSError as error:
         reason, cure = _explain_handshake_failure(error)
         return TLS_FAILED.finding(reason, subject=str(server), remedy=cure)
-    text = f"{shown.version}, certificates until {shown.ends:%Y-%m-%d}"
+    text = f"{shown.version}, certificates valid until {shown.ends:%Y-%m-%d}"
     notice_ms = notice_for((shown.ends - shown.begins) // timedelta(milliseconds=1))
     if shown.ends - datetime.now(UTC) <= timedelta(milliseconds=notice_ms):
         return TLS_ENDS_SOON.finding(text, subject=str(server))
@@ -135,12 +137,18 @@ def _explain_handshake_failure(error: OSError) -> tuple[str, str]:
     reason = getattr(error, "reason", None) or str(error)
     if "ALERT" in reason:
         words = reason.lower().replace("_", " ")
-        return f"the server refuses ({words})", "does it want a client certificate, ssl.certificate.location?"
+        return (
+            f"the server refuses ({words})",
+            "does the server require a client certificate, ssl.certificate.location?",
+        )
     if isinstance(error, TimeoutError):
-        return "no answer to the handshake", "is it a port with TLS, and is the server at work? See its log"
+        return (
+            "no answer to the handshake",
+            "is it a port with TLS, and is the server responsive? See its log",
+        )
     cure = (
-        "is it a port with TLS? If not, security.protocol is without SSL, or another port is meant."
-        " Behind a proxy, look for `PROXY header` in the server's log"
+        "is it a port with TLS? If not, use a security.protocol without SSL, or another port. Behind a"
+        " proxy, look for `PROXY header` in the server's log"
     )
     return "the server does not speak TLS", cure
 
@@ -154,7 +162,7 @@ def _explain_certificate_failure(
         issuer = shown.issuer.rfc4514_string()
         return (
             f"signed by {issuer}, whom the profile does not trust",
-            "name the certificate of that authority as ssl.ca.location",
+            "set ssl.ca.location to the certificate of that CA",
         )
     if error.verify_code in _OTHER_NAME:
         return (
@@ -163,8 +171,8 @@ def _explain_certificate_failure(
             "connect to one of its names, or have one issued for this one",
         )
     if shown.not_valid_after_utc < datetime.now(UTC):
-        ended = f"the certificate ended on {shown.not_valid_after_utc:%Y-%m-%d}"
-        return ended, "renew it on the server; if it is young, look at this machine's clock"
+        ended = f"the certificate expired on {shown.not_valid_after_utc:%Y-%m-%d}"
+        return ended, "renew it on the server; if it was issued recently, check this machine's clock"
     if shown.not_valid_before_utc > datetime.now(UTC):
         begins = f"the certificate is valid from {shown.not_valid_before_utc:%Y-%m-%dT%H:%MZ} on"
         return begins, "look at the clocks of this machine and of the one that issued it"

@@ -16,9 +16,9 @@ from rivven_client.failures import ClientFailed, FailureKind
 from rivven_shared.findings import Finding
 
 _CURE = (
-    "clients go on to the advertised address, and use the cluster that answers there: set the advertised"
-    " listeners (Rivven's listeners[].advertised) to a host and port that lead to that very broker,"
-    " and list only one cluster's brokers as bootstrap servers"
+    "clients connect to the advertised address, and use the cluster that answers there: set the advertised"
+    " listeners (Rivven's listeners[].advertised) to a host and port that lead to that specific broker, and"
+    " list only one cluster's brokers as bootstrap servers"
 )
 _REFUSES_LOGIN = "it refuses the login that the bootstrap server accepts, so it may belong to another cluster"
 

@@ -112,7 +112,7 @@ _order_argument = click.argument("order", callback=_order_id)
 @output_option
 @pass_session
 def list_orders(session: CliSession, output: str) -> None:
-    """List the orders, with their states."""
+    """List the erasure orders, with their states."""
     orders = list(rest.list_erasures(session.admin))
     columns = ("id", "state", "records", "topics", "ticket", "principal", "starts")
     show_rows(output, list(map(_order_fields, orders)) if output == "table" else orders, columns)
@@ -124,7 +124,7 @@ def list_orders(session: CliSession, output: str) -> None:
 @output_option
 @pass_session
 def describe(session: CliSession, order: str, wait: bool, output: str) -> int:
-    """Show an order's progress, and what it is waiting for.
+    """Show an erasure order's progress, and what it is waiting for.
 
     With --wait the exit code is 0 only for a complete order, and 9 for one that needs tombstones.
     """
@@ -178,7 +178,7 @@ def describe(session: CliSession, order: str, wait: bool, output: str) -> int:
 @output_option
 @pass_session
 def cancel(session: CliSession, order: str, abandon: bool, yes: bool, dry_run: bool, output: str) -> None:
-    """Cancel an order during its waiting period."""
+    """Cancel an erasure order during its waiting period."""
     if dry_run:
         rest.cancel_erasure(session.admin.dry_run(), order, abandon)
         report_dry_run(output, f"cancel order {order}", {"id": order})
@@ -211,7 +211,7 @@ def tombstones(
     output: str,
     **selectors: Any,
 ) -> int:
-    """After an order's waiting period, delete its keys in compacted topics.
+    """After an erasure order's waiting period, write tombstones for its record keys in compacted topics.
 
     A key that has a newer value is kept, unless you name the people again and that value matches too. The
     command may be interrupted and repeated. The exit code is 9 if a topic still lacks its tombstones.
@@ -274,7 +274,7 @@ def _show_keys(rows: Sequence[dict[str, Any]], output: str, *, named: bool) -> N
 @output_option
 @pass_session
 def certificate(session: CliSession, order: str, file: Path, output: str) -> None:
-    """Write the certificate of a complete order to FILE, or with - to standard output."""
+    """Write the certificate of a completed erasure order to FILE, or with - to standard output."""
     from rivven_client.erasure.calls import certificate_of
 
     content = certificate_of(session.admin, order)
@@ -295,7 +295,7 @@ def certificate(session: CliSession, order: str, file: Path, output: str) -> Non
 @output_option
 @pass_session
 def export_public_key(session: CliSession, output: str) -> None:
-    """Print the public key that checks the certificates of orders (PEM)."""
+    """Print the public key that verifies the certificates of erasure orders (PEM)."""
     found = rest.erasure_key(session.admin)
     if output == "table":
         report_done(output, found["pem"].splitlines(), found)
@@ -314,7 +314,7 @@ def export_public_key(session: CliSession, output: str) -> None:
 )
 @output_option
 def verify(file: Path, public_key: Path, output: str) -> None:
-    """Verify an order's certificate, without a broker. Exits with code 16 if it is not valid."""
+    """Verify an erasure order's certificate, without a broker. Exits with code 16 if it is not valid."""
     from rivven.keys.shredding import certificate as certificates
 
     with file.open("rb") as opened:

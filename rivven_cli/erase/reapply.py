@@ -80,7 +80,7 @@ def reapply(
     dry_run: bool,
     output: str,
 ) -> int:
-    """After a restore, erase the records of certificates again.
+    """After restoring a backup, repeat the erasures that the given erasure certificates record.
 
     A CERTIFICATE is a file, or a folder with *.json files at any depth. Only records that are proven to be
     the same are erased, with their dead letters. Exits with code 9 if the restore may have brought back other

@@ -71,7 +71,7 @@ def query(
     file: Path | None,
     output: str | None,
 ) -> None:
-    """Run SQL in which topics are tables, as in "SELECT item, count(*) FROM orders GROUP BY 1".
+    """Query topics as SQL tables, as in "SELECT item, count(*) FROM orders GROUP BY 1".
 
     The columns are the fields of the values, and _key, _partition, _offset, _time and _headers. "DESCRIBE
     orders" lists them. The SQL is DuckDB's, and runs on this machine.

@@ -220,7 +220,10 @@ def delete(session: CliSession, /, names: tuple[str, ...], output: str, **option
 @output_option
 @pass_session
 def list_(session: CliSession, revision: int | None, output: str) -> None:
-    """List the rules. With -o yaml, the output is a file for `apply`."""
+    """List the data rules, which validate and mask records.
+
+    With -o yaml, the output is a file for `apply`.
+    """
     found = rest.get_rules(session.admin, query=None if revision is None else {"revision": revision})["rules"]
     if output == "table":
         rows = [rule | {"when": rule["config"].get("when", "write")} for rule in found]
@@ -233,7 +236,7 @@ def list_(session: CliSession, revision: int | None, output: str) -> None:
 @output_option
 @pass_session
 def history(session: CliSession, output: str) -> None:
-    """List the revisions that are kept: who made each, when, and what it changed."""
+    """List the stored revisions of the data rules: who made each, when, and what it changed."""
     revisions = list(rest.list_rule_revisions(session.admin))
     if output == "table":
         rows = [_revision_row(each) for each in revisions]
@@ -285,7 +288,10 @@ def test(
     limit: int,
     output: str,
 ) -> None:
-    """Show what a reader would see, and what a write would lead to. Nothing changes."""
+    """Test data rules: show what a consumer would see, and whether a produced record is accepted.
+
+    Nothing changes.
+    """
     from rivven_cli.schema.records import SchemaDecoder
     from rivven_client.admin.data_rules import preview_body
 

@@ -116,7 +116,7 @@ def versions(session: CliSession, subject: str, deleted: bool, context: str, out
 @output_option
 @pass_session
 def contexts(session: CliSession, output: str) -> None:
-    """List contexts. Each has subjects of its own."""
+    """List the schema registry's contexts. Each has subjects of its own."""
     show_rows(output, [{"context": name} for name in session.registry.contexts()], ("context",))
 
 
@@ -340,7 +340,7 @@ def compatibility(
     context: str,
     output: str,
 ) -> None:
-    """Show or set what a new version must be compatible with: for SUBJECT, or for all."""
+    """Show or set the compatibility level of SUBJECT, or the global one."""
     given = {"compatibility": level, "compatibilityPolicy": policy}
     subject = _optional_subject(context, subject)
     found = _apply_setting(session.registry, "config", subject, given, reset)
@@ -370,7 +370,7 @@ def mode(
     context: str,
     output: str,
 ) -> None:
-    """Show or set whether schemas may be registered: for SUBJECT, or for all."""
+    """Show or set whether schemas may be registered, for SUBJECT or globally."""
     subject = _optional_subject(context, subject)
     found = _apply_setting(session.registry, "mode", subject, {"mode": wanted}, reset, force)
     if wanted and wanted != "IMPORT":  # An import begins with a subject that has no version.

@@ -71,7 +71,7 @@ def import_(
     _list(plan.not_copied)
     if refused:
         _list(refused)
-        hint = "All else is copied. Mend these in the source, and run the command again."
+        hint = "Everything else is copied. Fix these in the source, and run the command again."
         raise CommandFailed(
             "this registry has refused to import some of the source registry's schemas or settings",
             hint,

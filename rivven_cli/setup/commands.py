@@ -97,7 +97,7 @@ _OPTIONS_OF_JOBS = {
 @click.option("--apply", type=_DIRECTORY, metavar="DIR", help="Apply a folder on this node; install.sh does.")
 @output_option
 def setup(**given: Any) -> None:
-    """Write the files of a production node or cluster: on its first day, and for the later jobs.
+    """Generate or update the configuration, certificates and secrets of a production node or cluster.
 
     Each HOST is the name or address by which clients and other nodes reach one node. The node gets a folder
     with its certificate, its configuration, the systemd unit and install.sh, which you run on that host.

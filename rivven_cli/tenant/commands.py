@@ -361,7 +361,7 @@ def initialize(session: CliSession, /, name: str, invitation_file: Path, output:
 @output_option
 @pass_session
 def rotate_key(session: CliSession, name: str, now: bool, dry_run: bool, output: str) -> None:
-    """Sign a tenant's exchanged tokens with its next key."""
+    """Rotate the key that signs the tokens from a tenant's token exchange."""
     if dry_run:
         rest.rotate_tenant_key(session.admin.dry_run(), name, now)
         report_dry_run(

@@ -17,21 +17,22 @@ CLOCKS_APART: Final = FindingCode(
     Severity.WARNING,
     "cluster",
     "A node's clock is more than 2 seconds from that of the others.",
-    "set all by NTP",
+    "synchronize all clocks with NTP",
 )
 CLOCK_LEAPED: Final = FindingCode(
     "CLOCK_LEAPED",
     Severity.NOTE,
     "cluster",
-    "A node's clock has leaped within the last hour.",
-    "look at its time service",
+    "A node's clock has jumped within the last hour.",
+    "check the node's NTP service",
 )
 DELETION_HELD: Final = FindingCode(
     "DELETION_HELD",
     Severity.WARNING,
     "cluster",
-    "A node deletes nothing by age, because its clock has leaped or no majority agrees on the time.",
-    "start missing nodes and set the clocks, or name a right one: rivven cluster trust-clock NODE",
+    "A node has paused time-based retention, because its clock has jumped or no majority agrees on the time.",
+    "start missing nodes and set the clocks, or confirm that one node's clock is correct: rivven cluster"
+    " trust-clock NODE",
 )
 
 CODES: Final = (CLOCKS_APART, CLOCK_LEAPED, DELETION_HELD)
@@ -56,8 +57,8 @@ def clock_findings(nodes: Sequence[NodeInfo], leader: int | None) -> Iterator[Fi
                 disputing.append(node_id)
     if disputing:
         yield DELETION_HELD.finding(
-            f"deletion by age waits on {format_nodes(disputing)},"
-            " because no majority of the machines agrees on the time",
+            f"time-based retention is paused on {format_nodes(disputing)}, because no majority of the"
+            " machines agrees on the time",
             nodes=disputing,
         )
 
@@ -82,12 +83,12 @@ def _leap_findings(node_id: int, clock: ClockInfo) -> Iterator[Finding]:
     if leap := clock["leap_ms"]:
         way = "ahead" if leap > 0 else "back"
         ago = duration_text(clock["leap_age_seconds"] * 1000)
-        text = f"the clock of node {node_id} leaped {duration_text(abs(leap))} {way}, {ago} ago"
+        text = f"the clock of node {node_id} jumped {duration_text(abs(leap))} {way}, {ago} ago"
         yield CLOCK_LEAPED.finding(text, nodes=[node_id])
     if clock.get("doubt") == "leap":
         yield DELETION_HELD.finding(
-            f"node {node_id} holds back what its clock's leap would delete,"
-            f" for {duration_text(clock['hold_seconds'] * 1000)} more",
+            f"node {node_id} delays the deletion of data that expired only because its clock jumped, for"
+            f" {duration_text(clock['hold_seconds'] * 1000)} more",
             nodes=[node_id],
             remedy=f"if its clock is right, and you cannot wait: rivven cluster trust-clock {node_id}",
         )

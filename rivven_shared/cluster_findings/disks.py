@@ -15,22 +15,22 @@ DISK_FULL: Final = FindingCode(
     "DISK_FULL",
     Severity.ERROR,
     "disk",
-    "A node's disk has less room than `log.dir.reserve.bytes`, so the node takes no records.",
-    "make room on it, shorten a retention, or delete a topic",
+    "A node's disk has less free space than `log.dir.reserve.bytes`, so the node rejects writes.",
+    "free disk space, reduce a topic's retention, or delete a topic",
 )
 DISK_HANGS: Final = FindingCode(
     "DISK_HANGS",
     Severity.ERROR,
     "disk",
-    "A sync of a node's disk does not return.",
-    "see its device and the kernel's log; the node goes on by itself once the disk answers",
+    "An fsync on a node's disk hangs.",
+    "check the device and the kernel's log; the node resumes automatically once the disk responds",
 )
 DISK_SLOW: Final = FindingCode(
     "DISK_SLOW",
     Severity.WARNING,
     "disk",
-    "The syncs of a node's disk are slow, and writes wait for them.",
-    "see its device, and what else uses that",
+    "A node's disk has a high fsync latency, which delays writes.",
+    "check the device, and which other processes use it",
 )
 
 CODES: Final = (DISK_FULL, DISK_HANGS, DISK_SLOW)
@@ -61,8 +61,8 @@ def full_disks(nodes: Sequence[NodeInfo]) -> Iterator[Finding]:
     for node in nodes:
         if node.get("disk_full"):
             yield DISK_FULL.finding(
-                f"the disk of node {node['id']} is full: it has less room than log.dir.reserve.bytes,"
-                " and takes no records",
+                f"the disk of node {node['id']} is full: it has less free space than log.dir.reserve.bytes,"
+                " and rejects writes",
                 nodes=[node["id"]],
             )
 

@@ -17,7 +17,7 @@ REHEARSAL: Final = FindingCode(
     "REHEARSAL",
     Severity.WARNING,
     "backup",
-    "This node is a rehearsal of a restore, and not the cluster.",
+    "This node is a rehearsal (a test restore of a backup), not the live cluster.",
     "when you are done, stop it and delete its data directory and key store",
 )
 
@@ -34,7 +34,7 @@ CLUSTER_CODES: Final = (
     REHEARSAL,
 )
 
-INCOMPLETE: Final = "the voters or the internal topics are not complete"
+INCOMPLETE: Final = "the controller quorum or the internal topics are still being resized"
 """Why a cluster is not whole if its status names no other reason."""
 
 
@@ -59,7 +59,7 @@ def _of_single_node(status: ClusterInfo) -> Iterator[Finding]:
     yield from disks.full_disks([node])
     yield from clocks.clock_findings([node], status["leader"])
     if status.get("rehearsal"):
-        yield REHEARSAL.finding("this node is a rehearsal of a restore, and not the cluster")
+        yield REHEARSAL.finding("this node is a rehearsal (a test restore of a backup), not the live cluster")
     else:
         remedy = "to grow it: rivven setup --add, or add the section cluster to its configuration"
         yield racks.TOO_FEW_MACHINES.finding("this is a single node", remedy=remedy)

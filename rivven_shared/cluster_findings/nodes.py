@@ -19,7 +19,8 @@ NO_QUORUM: Final = FindingCode(
     "NO_QUORUM",
     Severity.ERROR,
     "cluster",
-    "The answering node does not reach most of the voters. It changes nothing, and its view may be outdated.",
+    "The answering node cannot reach a majority of the controller quorum's voters. It cannot change"
+    " metadata, and its view may be outdated.",
     "see `rivven cluster status`, which asks the other nodes why",
 )
 NODE_DOWN: Final = FindingCode(
@@ -44,7 +45,7 @@ NODE_AWAITS_APPROVAL: Final = FindingCode(
     Severity.NOTE,
     "cluster",
     "A new node has asked to join, and `cluster.enrolment` is `approve`.",
-    "compare its key, and then: rivven cluster admit NODE",
+    "verify the fingerprint of its key, and then: rivven cluster admit NODE",
 )
 
 CODES: Final = (NO_QUORUM, NODE_DOWN, NODE_NOT_JOINED, NODE_AWAITS_APPROVAL, ADDRESS_SHARED)
@@ -66,7 +67,7 @@ def _why_unheard(node: NodeInfo, own: ClusterInfo | None, *, is_locked_out: bool
     if own is not None and not own["quorum"]:
         if is_locked_out:
             return "runs, but its cluster secret differs from the others'", LOCKOUT_REMEDY
-        return "runs, but is cut off from the others", f"mend the network to {node['address']}; see its log"
+        return "runs, but is cut off from the others", f"repair the network to {node['address']}; see its log"
     if is_locked_out:
         return (
             "is down, and last ran with a cluster secret that differs from the others'",
@@ -88,7 +89,7 @@ def _not_joined(node: NodeInfo) -> Finding:
         text = "was replaced"
         remedy = "start it with: rivven cluster join"
     elif node["version"]:
-        text = "has had no place since a recovery or replacement"
+        text = "has not rejoined since a recovery or replacement"
         remedy = (
             f"start it; if its log asks: rivven cluster admit {node_id};"
             f" if it is lost: rivven cluster replace {node_id}"
@@ -122,15 +123,17 @@ def _left_by_majority(status: ClusterInfo, probe: Probe) -> Finding:
     if own in locked_out_nodes(status, probe):
         cause, remedy = "its cluster secret differs from the others'", LOCKOUT_REMEDY
     elif own in _stalled_nodes(status):
-        cause, remedy = "it waits for its disk", "mend its disk"
+        cause, remedy = "it waits for its disk", "repair or replace its disk"
     else:
-        cause, remedy = "it is cut off", "mend its network"
+        cause, remedy = "it is cut off", "repair its network"
     urls = (node["admin"] for node in status["nodes"] if node["id"] in majority and node["admin"])
     return NO_QUORUM.finding(
-        f"node {own} has no quorum because {cause}, and its view is outdated;"
-        f" the cluster goes on with {format_nodes(majority)}",
+        f"node {own} has no quorum because {cause}, and its view is outdated; the cluster continues with"
+        f" {format_nodes(majority)}",
         nodes=[own],
-        remedy=f"{remedy}, and meanwhile ask another: rivven --admin-url {next(urls, 'URL')} cluster status",
+        remedy=(
+            f"{remedy}, and meanwhile ask another node: rivven --admin-url {next(urls, 'URL')} cluster status"
+        ),
     )
 
 
@@ -143,8 +146,8 @@ def _why_nobody_has_a_quorum(status: ClusterInfo, probe: Probe) -> tuple[str, st
     if 2 * len(running) <= len(voters):
         return (
             f"no answer comes from {format_nodes(probe.silent)} either",
-            "see on their machines whether they run, and start them or mend the network;"
-            " only if most voters are lost for good: rivven cluster recover",
+            "see on their machines whether they run, and start them or repair the network; only if most"
+            " voters are permanently lost: rivven cluster recover",
         )
     if locked_out := locked_out_nodes(status, probe):
         return (
@@ -155,11 +158,11 @@ def _why_nobody_has_a_quorum(status: ClusterInfo, probe: Probe) -> tuple[str, st
     if 2 * len(running - stalled) <= len(voters):
         return (
             "most voters run, but too many wait for their disks",
-            f"mend the disk of {format_nodes(stalled)}",
+            f"repair or replace the disk of {format_nodes(stalled)}",
         )
     return (
         f"most voters run ({format_nodes(running)}), but are cut off from each other or hold an election",
-        "mend the network between their cluster listeners; see their logs",
+        "repair the network between their cluster listeners; see their logs",
     )
 
 

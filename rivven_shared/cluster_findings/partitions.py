@@ -14,25 +14,26 @@ PARTITIONS_OFFLINE: Final = FindingCode(
     "PARTITIONS_OFFLINE",
     Severity.ERROR,
     "cluster",
-    "Partitions have no leader, so nobody can write or read them. On a single node, its data directory or a"
-    " partition is offline.",
-    "start their nodes; if those run, their logs say why. If they are lost for good, see what an"
+    "Partitions are offline: they have no leader, so clients cannot produce to them or consume from them."
+    " On a single node, its data directory or a partition is offline.",
+    "start their nodes; if those run, their logs say why. If they are permanently lost, see what an"
     " election would lose: rivven cluster elect --unclean --all-topics --dry-run",
 )
 UNDER_REPLICATED: Final = FindingCode(
     "UNDER_REPLICATED",
     Severity.WARNING,
     "cluster",
-    "Partitions have a replica that is not in sync.",
-    "wait before you stop a node",
+    "Partitions are under-replicated: they have a replica that is not in sync.",
+    "wait until the replicas are in sync before you stop a node",
     unhealthy=True,
 )
 CLUSTER_SETTLING: Final = FindingCode(
     "CLUSTER_SETTLING",
     Severity.NOTE,
     "cluster",
-    "Work is under way that ends by itself: partitions are being moved, a node is loading groups or"
-    " transactions, or the voters and the internal topics adapt to the nodes.",
+    "An operation is in progress and needs no action: partitions are being reassigned, a node is loading"
+    " groups or transactions, or the voters and the internal topics are being resized for the number of"
+    " nodes.",
     "rivven cluster status --wait",
     unhealthy=True,
 )
@@ -40,7 +41,7 @@ MOVES_STALLED: Final = FindingCode(
     "MOVES_STALLED",
     Severity.WARNING,
     "cluster",
-    "Moves of partitions wait for a node that is down.",
+    "Partition reassignments wait for a node that is down.",
     "start that node; if it is lost: rivven cluster drain NODE",
 )
 DRAIN_BLOCKED: Final = FindingCode(
@@ -84,11 +85,13 @@ def partition_findings(status: ClusterInfo) -> Iterator[Finding]:
     lagging = status.get("under_replicated")
     yield from _if_any(UNDER_REPLICATED, "partitions with a replica that is not in sync", lagging)
     yield from _if_any(CLUSTER_SETTLING, "partitions that are being moved", status.get("moving"))
-    yield from _if_any(MOVES_STALLED, "moves that wait for a node that is down", status.get("stalled"))
+    yield from _if_any(
+        MOVES_STALLED, "partition reassignments that wait for a node that is down", status.get("stalled")
+    )
     yield from _if_any(DRAIN_BLOCKED, "partitions that cannot leave a drained node", status.get("stranded"))
     weak, few = status.get("bear_fewer"), status.get("few_copies")
     if weak != few:
-        text = "topics that bear fewer losses than the cluster"
+        text = "topics that tolerate fewer node failures than the cluster"
         yield from _if_any(TOO_FEW_REPLICAS, text, weak, _remedy_for_weak_topics(status))
     yield from _if_any(TOO_FEW_REPLICAS, "topics with fewer than three replicas", few)
 

@@ -42,7 +42,7 @@ def few_machines(nodes: Sequence[NodeInfo]) -> Iterator[Finding]:
     if count_machines(nodes) < ENOUGH:
         is_shared = any(node["version"] and node.get("beside") is not None for node in nodes)
         what = "machines" if is_shared else "nodes"
-        yield TOO_FEW_MACHINES.finding(f"fewer than three {what} cannot bear the loss of one")
+        yield TOO_FEW_MACHINES.finding(f"tolerating a failure needs at least three {what}")
 
 
 def weak_racks(status: ClusterInfo) -> Iterator[Finding]:
@@ -51,7 +51,7 @@ def weak_racks(status: ClusterInfo) -> Iterator[Finding]:
         stopped, remedies = [], []
         if weak["voters"]:
             stopped.append("elections and all changes, because it has most of the voters")
-            remedies.append("add nodes in other racks, and the voters follow by themselves")
+            remedies.append("add nodes in other racks, and the voters are redistributed automatically")
         if weak["internal"]["count"]:
             stopped.append(
                 f"commits and transactions, in internal topics: {format_count(**weak['internal'])}"

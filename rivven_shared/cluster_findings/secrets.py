@@ -20,7 +20,7 @@ ROTATION_UNFINISHED: Final = FindingCode(
     Severity.NOTE,
     "config",
     "All running nodes accept two cluster secrets.",
-    "go on with the next step of the rotation",
+    "continue with the next step of the secret rotation",
 )
 
 LOCKOUT_REMEDY: Final = "give it the cluster.secret that the other nodes use, and restart it"

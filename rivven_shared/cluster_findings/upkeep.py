@@ -16,15 +16,17 @@ BALANCING_BLOCKED: Final = FindingCode(
     "BALANCING_BLOCKED",
     Severity.WARNING,
     "cluster",
-    "Automatic balancing cannot replace the replicas of a lost node, relieve a full disk, or end a move.",
-    "start or add a node, or make room",
+    "Automatic balancing cannot replace the replicas of a lost node, relieve a full disk, or finish a"
+    " partition reassignment.",
+    "start or add a node, or free disk space",
 )
 BALANCING_WAITS: Final = FindingCode(
     "BALANCING_WAITS",
     Severity.NOTE,
     "cluster",
-    "Automatic balancing waits, such as for a restart, an upgrade or manual moves to end.",
-    "nothing; it goes on by itself",
+    "Automatic balancing is paused, for example until a restart, an upgrade or a manual reassignment"
+    " finishes.",
+    "no action is needed; balancing resumes automatically",
 )
 NODE_EMPTY: Final = FindingCode(
     "NODE_EMPTY",
@@ -37,7 +39,8 @@ UPGRADE_UNFINISHED: Final = FindingCode(
     "UPGRADE_UNFINISHED",
     Severity.NOTE,
     "cluster",
-    "The nodes run different versions, or all know a newer cluster level than the one in force.",
+    "The nodes run different versions, or all support a newer cluster level (feature level) than the active"
+    " one.",
     "restart the older nodes with the new version, and then: rivven cluster upgrade",
 )
 
@@ -53,7 +56,9 @@ def held_balancing(status: ClusterInfo) -> Iterator[Finding]:
     elif balance["state"] == "waiting":
         yield BALANCING_WAITS.finding(text)
     elif balance["state"] == "paused":
-        remedy = "it goes on once that has ended; a node that is lost for good: rivven cluster remove NODE"
+        remedy = (
+            "balancing resumes afterwards; for a node that is permanently lost: rivven cluster remove NODE"
+        )
         yield BALANCING_WAITS.finding(text, remedy=remedy)
 
 
@@ -79,7 +84,9 @@ def unfinished_upgrade(status: ClusterInfo) -> Iterator[Finding]:
         remedy = "restart the older ones with the new version, one by one"
         yield UPGRADE_UNFINISHED.finding("the nodes run different versions", remedy=remedy)
     if members and min(node["newest_level"] for node in members) > status["level"]:
-        yield UPGRADE_UNFINISHED.finding("all nodes know a newer level", remedy="rivven cluster upgrade")
+        yield UPGRADE_UNFINISHED.finding(
+            "all nodes support a newer cluster level than the active one", remedy="rivven cluster upgrade"
+        )
 
 
 def settings_of_old_nodes(nodes: Sequence[NodeInfo]) -> Iterator[Finding]:
@@ -90,7 +97,7 @@ def settings_of_old_nodes(nodes: Sequence[NodeInfo]) -> Iterator[Finding]:
     enrolments = {node["id"]: node["enrolment"] for node in members}
     yield from _difference("cluster.enrolment", enrolments, "new nodes need approval")
     factors = {node["id"]: node["default_factor"] or "unset" for node in members}
-    yield from _difference("default.replication.factor", factors, "that of the controller applies")
+    yield from _difference("default.replication.factor", factors, "the controller's value applies")
 
 
 def _difference(name: str, values: Mapping[int, object], meanwhile: str) -> Iterator[Finding]:

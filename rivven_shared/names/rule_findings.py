@@ -18,9 +18,9 @@ RULE_MATCHES_NOTHING: Final = FindingCode(
     "RULE_MATCHES_NOTHING",
     Severity.WARNING,
     "rules",
-    "An ACL, a role, a role's member, a token's scope, a quota, a policy or a name in a node's files matches"
-    " nothing, mostly because it is misspelt. Such a denial protects nothing. Without the Admin API,"
-    " `rivven doctor` checks the ACLs itself.",
+    "An ACL, a role, a role's member, a token's scope, a quota, a policy or a name in a node's files"
+    " matches nothing, mostly because it is misspelt. A Deny rule with such a name protects nothing."
+    " Without the Admin API, `rivven doctor` checks the ACLs itself.",
     "correct it",
 )
 
@@ -59,7 +59,7 @@ def judge_acl(known: KnownNames, acl: AclWords, ineffective: Sequence[str]) -> I
     resource = f"{acl.resource_type}:{acl.resource}{'*' if prefixed else ''}"
     yield from judge_rule(
         f"ACL {acl.permission} {acl.principal} {acl.operation} {resource}",
-        "create what was meant, then `rivven acl delete` this one",
+        "create the intended ACL, then `rivven acl delete` this one",
         doubt=why_acl_never_matches(acl.principal, acl.resource_type, acl.resource, prefixed),
         unknown=unknown,
     )

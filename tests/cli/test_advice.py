@@ -131,6 +131,7 @@ def test_denial_advice_offers_only_missing_permissions_that_would_help(broker, r
     delete = "topic", "delete", topic, "--yes"
     said = rivven(*delete, by=user, code=Exit.DENIED)
     assert "no grant overrides" in said and "acl create" not in said
+    assert "denied by acl" in said and f"DENY DELETE on TOPIC {topic!r}" in said
     without_the_api = rivven(*delete, by=user, code=Exit.DENIED, settings="admin.url=")
     assert f"--action delete --resource topic:{topic}" in without_the_api
 

@@ -109,7 +109,7 @@ def test_doctor_command_names_a_slow_disk_as_the_bottleneck(
         while not asked.done():  # The verdict has only just been reached, and an idle moment would undo it.
             limits_after_a_write()
         [slow] = asked.result()
-        assert slow["result"] == "warning" and "the disk is the limit" in slow["found"]
+        assert slow["result"] == "warning" and "the disk is the bottleneck" in slow["found"]
         assert advice in slow["cure"]
 
 
@@ -156,8 +156,8 @@ def test_doctor_command_names_the_required_client_certificate_and_sasl_mechanism
     with ShippedBroker(tmp_path / "own", extra={"listeners": listeners}) as broker:
         mutual = broker.connection("ssl")
         for connection, cure in (
-            (mutual, "wants a client certificate"),
-            (mutual.with_certificate(unknown.issue("Duke")), "does not trust the authority"),
+            (mutual, "requires a client certificate"),
+            (mutual.with_certificate(unknown.issue("Duke")), "does not trust the CA"),
             (replace(broker.connection(), mechanism="PLAIN"), "set sasl.mechanism"),
         ):
             code, found = doctor(connection, tmp_path)

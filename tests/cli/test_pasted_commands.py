@@ -95,7 +95,7 @@ def test_variable_is_repeated_only_if_it_has_chosen_the_profile(
 
 @pytest.mark.slow
 def test_doctor_leaves_no_deleted_topic(rivven: Terminal) -> None:
-    assert "and back: the same" in rivven("doctor").out
+    assert ": produced and consumed" in rivven("doctor").out
     assert "rivven-doctor" not in rivven("topic list --deleted").out
 
 

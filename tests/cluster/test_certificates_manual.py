@@ -68,7 +68,7 @@ def recover_from_expiry(site, desk):
     site.types("systemctl stop rivven # on 3")
     ends = [shorten(site, desk, node, 10) for node in NODES]
     for node in (1, 2):
-        until(lambda node=node: "has ended" in site.machines[node].tail(0)[before[node] :])
+        until(lambda node=node: "has expired (" in site.machines[node].tail(0)[before[node] :])
     until(lambda: datetime.now(UTC) > max(ends))
     types(site, desk, replace)
     site.types(start)

@@ -37,7 +37,7 @@ def test_controller_whose_clock_is_eight_days_ahead_deletes_no_records_early(tmp
 
         clocks[wrong].set(8 * DAY)
         cluster.until(lambda: cluster[wrong].metric("rivven_clock_skew_seconds") > 7 * DAY, "the metric")
-        cluster.until(lambda: "clock has leaped 8d ahead" in cluster[wrong].logged(), "the log line")
+        cluster.until(lambda: "clock has jumped 8d ahead" in cluster[wrong].logged(), "the log line")
         named = f"the clock of node {wrong} is 8d ahead of the majority's"
         cluster.until(lambda: named in problems(cluster[right]), "the status")
         assert f"node {right}" not in problems(cluster[wrong])

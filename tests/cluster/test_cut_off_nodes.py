@@ -285,7 +285,7 @@ def test_cluster_status_distinguishes_a_network_cut_from_a_lost_majority(site, r
     for node in (1, 4):
         said = rivven("cluster status", nodes=(node,)).out
         assert (
-            f"node {node} has no quorum because it is cut off" in said and "goes on with nodes 2, 3" in said
+            f"node {node} has no quorum because it is cut off" in said and "continues with nodes 2, 3" in said
         )
         assert "recover" not in said
     assert "the disk of node 4 is full" in said

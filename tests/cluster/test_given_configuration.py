@@ -46,7 +46,9 @@ def test_secret_that_is_overwritten_in_place_is_named_as_refused(nodes):
     nodes.secret_path.write_text(after)
     try:
         status = rivven.json("cluster status")
-        refusal = "a change was refused on nodes 1, 2, 3, and what was in force before stays: cluster.secret"
+        refusal = (
+            "a change was refused on nodes 1, 2, 3, and the previous version stays in use: cluster.secret"
+        )
         assert any(refusal in problem for problem in problems(status)), problems(status)
         assert not status["healthy"]
         assert [nodes[key].metric("rivven_changes_refused") for key in (1, 2, 3)] == [1, 1, 1]

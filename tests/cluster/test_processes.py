@@ -96,7 +96,7 @@ def assert_fatal_exit_code_waits_for_sighup(machine):
     before, key = machine.pids(), broker.data / "processes/1001/peer.key"
     key.chmod(0o644)
     os.kill(before[1001], signal.SIGKILL)
-    until(lambda: "node 1001 has ended with code 5; mend that, then send SIGHUP" in broker.logged())
+    until(lambda: "node 1001 has ended with code 5; fix that, then send SIGHUP" in broker.logged())
     assert [machine.get(path)[0] for path in ("/livez", "/healthz")] == [200, 503]
     key.chmod(0o600)
     broker.signal(signal.SIGHUP)

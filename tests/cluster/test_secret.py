@@ -151,7 +151,7 @@ def test_node_and_client_certificates_from_one_ca_are_accepted_only_on_their_own
         assert write(cluster, topic, b"on both nodes") == 0
         with Client(showing(alice)) as client:
             assert len(client.metadata().brokers) == 2
-        assert_refused(showing(cluster.sections[2]["tls"]), one, "is that of a node")
+        assert_refused(showing(cluster.sections[2]["tls"]), one, "belongs to a cluster node")
 
         context = showing(alice).with_ca(alice["ca_path"]).ssl_context()
         plain = socket.create_connection(parse_address(cluster.sections[1]["listener"]["bind"]), 30)

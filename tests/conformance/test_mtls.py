@@ -116,7 +116,7 @@ def test_mtls_listener_refuses_clients_without_a_trusted_certificate(
         (("admin",), "local user"),
         (("a", "b"), "exactly one"),
         ((), "exactly one"),
-        (("ANONYMOUS",), "means something else"),
+        (("ANONYMOUS",), "is reserved"),
     ],
 )
 def test_client_certificate_without_a_name_or_with_a_reserved_name_is_refused(
@@ -246,7 +246,7 @@ def test_unreadable_certificate_deny_list_file_keeps_the_previous_list(
     put(before + f"sha256:{files.fingerprint}\n")
     broker.until(lambda: is_refused(mtls.with_certificate(files)))
     put("nonsense\n")
-    log.wait_for("the list before it stays in force")
+    log.wait_for("the previous list stays in use")
     assert is_refused(mtls.with_certificate(files))
     put(before)
 

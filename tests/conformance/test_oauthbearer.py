@@ -125,7 +125,7 @@ def test_every_bad_jwt_gets_the_same_refusal_and_its_reason_is_logged(
         text = refusal(broker, token)
         assert reason in text, (reason, text)
         assert token[-40:] not in text
-    assert "authorisation identity" in refusal(broker, issuer.token(), "a=root")
+    assert "authorization identity" in refusal(broker, issuer.token(), "a=root")
     assert len(issuer.requests) == asked
 
 
@@ -286,19 +286,19 @@ def test_removing_an_issuer_from_the_issuers_file_ends_its_users_connections(
                 time.sleep(0.02)
                 path.write_text(yaml.safe_dump({"issuers": both}))
                 empty_s = time.monotonic() - began
-                broker.until(lambda: "taken over, 2 issuers" in broker.logged())
+                broker.until(lambda: "reloaded, 2 issuers" in broker.logged())
                 assert empty_s >= SETTLE_S or works(stays), "a file that is briefly empty ends nothing"
             with login(broker, issuer.token()) as gone, login(broker, second.token()) as stays:
                 assert works(gone) and works(stays)
                 put(path, "issuers: [{issuer: broken")
-                broker.until(lambda: "not taken over" in broker.tail())
+                broker.until(lambda: "not reloaded" in broker.tail())
                 assert works(gone)
                 put(path, yaml.safe_dump({"issuers": both[1:]}))
                 assert gone.is_closed()
                 assert works(stays)
             assert "is not a trusted issuer" in refusal(broker, issuer.token())
             path.write_text(yaml.safe_dump({"issuers": both}))
-            broker.until(lambda: broker.logged().count("taken over, 2 issuers") == 2)
+            broker.until(lambda: broker.logged().count("reloaded, 2 issuers") == 2)
             login(broker, issuer.token()).close()
 
 

@@ -175,7 +175,7 @@ def test_token_ends_when_the_issuer_of_its_creator_is_removed(tmp_path: Path, is
             assert why in refusal(broker, tokens[0])
             login(broker, tokens[1]).close()
             path.write_text(yaml.safe_dump({"issuers": both}))
-            broker.until(lambda: "taken over, 2 issuers" in broker.log.read_text())
+            broker.until(lambda: "reloaded, 2 issuers" in broker.log.read_text())
             login(broker, tokens[0]).close()
 
 

@@ -128,7 +128,7 @@ def test_limit_on_connections_counts_each_client_and_not_the_proxy(broker) -> No
             stack.enter_context(ClientFrom(PROXY, way, version_1("192.0.2.20")))
         # Either the newest is refused, or on a slow host the oldest makes room for it.
         broker.until(
-            lambda: log.lines("192.0.2.20 holds 8 connections") or log.lines("192.0.2.20: it has not")
+            lambda: log.lines("192.0.2.20 holds 8 connections") or log.lines("192.0.2.20: the client has not")
         )
         with ClientFrom(PROXY, way_to(broker, "narrow"), version_1("192.0.2.21")) as other:
             assert other.metadata().brokers

@@ -227,7 +227,7 @@ def test_regular_check_says_do_not_restart_unasked_and_says_when_that_is_mended(
         with replaced(own.config_path, b"surprise: hunter2\nlisteners: [hunter2"):
             own.logs("do not restart this broker")
             assert verdict_in_metrics(own) == "would_fail"
-        own.logs("what spoke against a restart is mended")
+        own.logs("the problem that blocked a restart is fixed")
         line = next(line for line in own.logged().splitlines() if "do not restart" in line)
         assert "ERROR" in line.upper() and str(own.config_path) in line
         assert "hunter2" not in own.logged()

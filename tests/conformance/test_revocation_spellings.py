@@ -77,7 +77,7 @@ def test_jwt_whose_issuer_has_another_spelling_is_not_verified(broker, issuer):
 def test_revocation_that_reaches_less_far_than_the_one_it_replaces_is_reported(rivven, issuer):
     words = f"revocation create --subject twice --issuer {issuer.url} --issued-before"
     assert "warning" not in rivven(f"{words} now").err
-    assert "count again" in rivven(f"{words} 1h").err
+    assert "are accepted again" in rivven(f"{words} 1h").err
 
 
 def test_revocation_that_cannot_match_is_reported_when_made_and_by_doctor(broker, rivven, issuer, authority):

@@ -89,7 +89,7 @@ def test_one_user_cannot_take_all_connections_of_its_address(broker, admin, plai
             held.enter_context(last := Client(greedy)).metadata()
     assert CONNECTIONS * 0.8 <= taken < CONNECTIONS - 1
     last.close()
-    broker.until(lambda: "has its share of the 40 connections from 127.0.0.1" in broker.logged())
+    broker.until(lambda: "has reached its share of the 40 connections from 127.0.0.1" in broker.logged())
     with Client(plain) as other:
         assert other.metadata().brokers
     held.close()

@@ -209,7 +209,7 @@ def test_broken_certificate_and_key_pair_keeps_the_old_one_and_raises_an_alarm(
     else:
         world.show(world.root.issue(seconds=-5.0))
         reason = "certificate 1 ended at"
-    line = log.wait_for("what was in force before stays")
+    line = log.wait_for("the previous version stays in use")
     assert reason in line
     assert str(world.tls) in line
     log.wait_for("admin.tls")
@@ -370,7 +370,7 @@ class TestClients:
             except (Closed, OSError):
                 assert time.time() >= end, "the connection stays while the list is valid"
             line = log.wait_for("has expired: its certificates are refused")
-            assert "the list of CN=clients" in line
+            assert "the CRL of CN=clients" in line
             assert live.is_closed()
         assert is_refused(world.connection(MTLS, client))
         assert not is_refused(world.connection(MTLS, world.others.issue("unchecked")))

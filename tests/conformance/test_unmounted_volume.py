@@ -88,6 +88,6 @@ def test_multi_process_broker_writes_nothing_if_unmounted_and_survives_one_empty
     shutil.rmtree(broker.data / "processes/1001")
     broker.spawn()
     try:
-        assert broker.logs("node 1001 has ended with code 5; mend that") and broker.running
+        assert broker.logs("node 1001 has ended with code 5; fix that") and broker.running
     finally:
         broker.stop()

@@ -208,7 +208,9 @@ class TestFileChanges:
     ) -> None:
         account = admin.create_user(fresh("both"))
         other = good_lines(**{account.user: f'password_hash: "{scram_hash("Other-Pa55word")}"'})
-        replace(broker, users_file, other, f"in the users file and in the metadata at once: {account.user}")
+        replace(
+            broker, users_file, other, f"defined both in the users file and in the metadata: {account.user}"
+        )
         assert logs_in(broker, account)
         assert not logs_in(broker, Account(account.user, "Other-Pa55word"))
 
@@ -451,7 +453,7 @@ class TestStarts:
         broker.change(auth={"users_file": str(path)})
         with pytest.raises(BrokerDidNotStart) as told:
             broker.start()
-        assert "in the users file and in the metadata at once: admin" in str(told.value)
+        assert "defined both in the users file and in the metadata: admin" in str(told.value)
         assert "exit code 3" in str(told.value)
 
     def test_broker_starts_with_users_only_in_the_users_file(

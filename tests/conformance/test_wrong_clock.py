@@ -42,15 +42,15 @@ def test_forward_clock_jump_triggers_no_retention_even_after_a_restart_until_an_
             client.produced(topic, b"young")
         clock.set(2 * HOUR)
         broker.until(lambda: "if the clock is right, go on at once: rivven cluster trust" in broker.logged())
-        assert "clock has leaped 2h ahead" in broker.logged()
+        assert "clock has jumped 2h ahead" in broker.logged()
         assert broker.metric("rivven_clock_leaps_total") == broker.metric("rivven_clock_expiry_held") == 1
-        assert "the clock of node 1 leaped 2h ahead" in typed(broker, "cluster status")
+        assert "the clock of node 1 jumped 2h ahead" in typed(broker, "cluster status")
         assert_as_in_the_manual(broker, "When a clock is wrong")
         assert_as_in_the_manual(broker, "Resume deletion by hand")
         broker.until((broker.data / "clock-hold").exists)
         broker.kill()
         broker.start()
-        assert "node 1 holds back what its clock's leap would delete" in typed(broker, "cluster status")
+        assert "node 1 delays the deletion of data" in typed(broker, "cluster status")
         assert "no node's clock agrees with this machine's" in typed(
             broker, "cluster trust-clock --yes", code=None
         )

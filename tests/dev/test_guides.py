@@ -222,7 +222,7 @@ def follow_consumer_groups(stranger):
 @pytest.mark.slow
 def test_troubleshooting_page_commands_run_as_written(stranger):
     reader = Reader(stranger, TROUBLE)
-    assert "and back: the same" in reader.runs_next()
+    assert ": produced and consumed" in reader.runs_next()
     assert "DENIED: user:alice produce topic:orders" in reader.runs_next()
     assert re.search(r"^1 +root +debug", reader.runs_next(), re.MULTILINE)
     assert "wrote rivven-debug-" in reader.runs_next()

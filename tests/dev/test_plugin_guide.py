@@ -120,7 +120,7 @@ def test_installed_package_serves_a_client_and_the_start_reports_an_unused_one(
         question = (
             "authz explain --principal user:ann --group sales --action produce --resource topic:payroll"
         )
-        assert "in the way: reserved: only the group" in rivven_as(broker, None, *question.split()).stdout
+        assert "denied by reserved: only the group" in rivven_as(broker, None, *question.split()).stdout
 
         (folder / "staff.json").unlink()
         newcomer = broker.connection(account=Account("bob", "bob-secret")).with_mechanism("PLAIN")

@@ -205,7 +205,7 @@ def test_broken_cedar_policies_are_reported_and_the_previous_ones_stay_in_force(
     world.until("rivven_policy_reload_failures_total", failures + 1)
     assert world.produce("mine") is None
     assert world.broker.metric("rivven_policy_last_success_timestamp_seconds") == since
-    assert_logs(world.broker, "those from before stay in force", after=said)
+    assert_logs(world.broker, "the previous ones stay in force", after=said)
     world.write(ONE_PERMIT.replace("mine", "theirs"))
     world.until("rivven_policy_last_success_timestamp_seconds", since + 0.001)
     assert world.produce("theirs") is None

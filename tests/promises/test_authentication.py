@@ -361,7 +361,7 @@ def test_deny_list_keeps_its_configured_entries_and_survives_an_invalid_file(sit
     site.deny(f"sha256:{files.fingerprint}")
     assert all(client.is_closed() for client in clients)
     site.deny("nonsense")
-    site.broker.logs("the list before it stays in force")
+    site.broker.logs("the previous list stays in use")
     assert_certificate_is_refused(site, files)
     assert_certificate_is_refused(site, configured)
 

@@ -37,7 +37,7 @@ This page is made from the code by `python tools/write_docs.py`; a test checks t
 A finding that is marked *unhealthy* counts as an error does. *exit* is the exit code of `rivven doctor`, if
 the finding fails it. Without one, `doctor` prints even an error as `warning`.
 
-The column *who* names the right on the cluster that a reader needs. For other readers the check does not run,
+The column *who* names the permission that a user needs. For other users the check does not run,
 and `healthy` leaves it out. A finding names only what its reader may see, and a tenant's user sees only those
 of that tenant or namespace.
 
@@ -122,18 +122,21 @@ def _severity(code: FindingCode) -> str:
 
 
 def _readers(checks: Sequence[HealthCheck]) -> str:
-    def readers_of(check: HealthCheck) -> str:
-        right = check.right.name.lower().replace("_", "-")
-        return f"{right}, also in a {check.tenants}" if check.tenants else right
-
-    return "; ".join(dict.fromkeys(map(readers_of, checks)))
+    """Names each permission once, with every place where one of the checks accepts it."""
+    places: dict[str, list[str]] = {}
+    for check in checks:
+        permission = check.right.name.title().replace("_", "")
+        accepted = places.setdefault(permission, ["cluster"])
+        if check.tenants and check.tenants not in accepted:
+            accepted.append(check.tenants)
+    permissions: dict[str, list[str]] = {}
+    for permission, accepted in places.items():
+        permissions.setdefault(" or ".join(accepted), []).append(permission)
+    return "; ".join(f"{' or '.join(names)} on the {place}" for place, names in permissions.items())
 
 
 def _runs(checks: Sequence[HealthCheck]) -> str:
-    def runs_of(check: HealthCheck) -> str:
-        when = "on request" if check.on_request else "regular"
-        if check.deepens:
-            when += ", and anew on request"
-        return f"{when}, on each node" if check.each_node else when
-
-    return "; ".join(dict.fromkeys(map(runs_of, checks)))
+    when = "on request" if all(check.on_request for check in checks) else "regular"
+    if any(check.deepens for check in checks):
+        when += ", and again on request"
+    return f"{when}, on each node" if all(check.each_node for check in checks) else when

@@ -6,7 +6,7 @@
 {{- if and $r.secrets.admin (ternary $asked $serves (kindIs "bool" $asked)) }}
 ---
 # A running broker may hold the last copy of a key, so no pod is replaced while a restart may lose something. Only that answer,
-# exit code 17, stops the upgrade: it must still be able to mend brokers that are down, and an older image lacks the command.
+# exit code 17, stops the upgrade: it must still be able to repair brokers that are down, and an older image lacks the command.
 # The option --losses-only is given as a variable, which an older image ignores.
 apiVersion: batch/v1
 kind: Job

@@ -119,7 +119,7 @@ class HealthRegistry:
         result = await self._turns[check.name].take(tenant, same_rights, context.seconds_left(), run)
         if result is None:
             result = CheckResult(check, self._services.config.node.id)
-            result.fail("it was busy with other requests")
+            result.fail("the node was busy with other requests")
         return result
 
     async def _ask_nodes(self, question: RunChecks) -> list[Finding]:

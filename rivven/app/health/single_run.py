@@ -78,11 +78,11 @@ async def run_check(check: HealthCheck, context: CheckContext) -> CheckResult:
                 result.add(finding)
     except TimeoutError:
         _log.warning("the health check %s did not end in time", check.name)
-        result.fail("it did not end in time")
+        result.fail("the check timed out")
     except (RivvenError, Problem) as error:
         _log.warning("the health check %s has failed: %s", check.name, error)
-        result.fail("it has failed")
+        result.fail("the check has failed")
     except Exception:  # noqa: BLE001 - a bug in one check must hide no other
         _log.exception("unexpected error in the health check %s", check.name)
-        result.fail("it has failed")
+        result.fail("the check has failed")
     return result

@@ -237,7 +237,7 @@ class ProcessSupervisor:
             elif code in FINAL_CODES and code != ExitCode.CLUSTER and not process.ending.is_set():
                 # The others go on serving. A refusal by the cluster is left out, because `cluster replace`
                 # lifts it from elsewhere, and only another start finds that out.
-                _log.error("node %d has ended with code %d; mend that, then send SIGHUP", node_id, code)
+                _log.error("node %d has ended with code %d; fix that, then send SIGHUP", node_id, code)
                 notify(os.environ, f"STATUS=node {node_id} has ended with code {code:d}")
                 await process.woken.wait()
                 process.restarts += 1

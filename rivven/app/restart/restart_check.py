@@ -192,7 +192,7 @@ class RestartCheck:
         now = self._clock.monotonic()
         if verdict.state == "would_start":
             if self._verdict.state != "would_start":
-                _log.info("this broker would start again; what spoke against a restart is mended")
+                _log.info("this broker would start again; the problem that blocked a restart is fixed")
             return
         if verdict == self._verdict and now - self._logged_at < REMIND_SECONDS:
             return

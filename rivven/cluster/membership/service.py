@@ -364,7 +364,7 @@ class NodeMembership:
 
 def storage_failure(reason: str, node_id: int) -> StartFailed:
     hint = (
-        f"mend the disk; or run `rivven cluster replace {node_id}` and join with an empty data directory."
+        f"repair the disk; or run `rivven cluster replace {node_id}` and join with an empty data directory."
         " Keep the old one: it may have the only copy of a partition"
     )
     return StartFailed(reason, hint, ExitCode.STORAGE)

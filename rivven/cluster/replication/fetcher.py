@@ -312,7 +312,7 @@ class Fetcher:
                 self._queue_end_offset(followed)
             elif part.diverged is not None or part.restart is not None:
                 replica.busy = followed.paused = True
-                context.tasks.spawn(self._truncate_or_reset(followed, part), f"mend {replica}")
+                context.tasks.spawn(self._truncate_or_reset(followed, part), f"truncate or reset {replica}")
             else:
                 # The log is a prefix of the leader's, so the leader's offsets hold for it too.
                 if part.high_watermark > replica.high_watermark:

@@ -64,4 +64,4 @@ async def _fetch_oauth_token(settings: SourceSettings) -> str:
     try:
         return await client_token(provider, *map(settings.oauth, ("client.id", "client.secret", "scope")))
     except FetchFailed as error:
-        raise SourceFailed("login", f"the identity provider gives no token: {error}") from None
+        raise SourceFailed("login", f"the identity provider issued no token: {error}") from None

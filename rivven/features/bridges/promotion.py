@@ -13,9 +13,8 @@ QUIET_SECONDS: Final = 3.0
 
 _NAMED: Final = 10
 _WAYS_OUT: Final = (
-    "mend that and resume, let a stopped partition go on with `resume --accept-gaps TOPIC`, "
-    "leave it out of the patterns and delete its mirror, "
-    "or take only what is here with --force"
+    "fix that and resume, let a stopped partition go on with `resume --accept-gaps TOPIC`, leave it out of"
+    " the patterns and delete its mirror, or take only what is here with --force"
 )
 
 

@@ -15,16 +15,16 @@ DATA_RULE_CONFLICT: Final = FindingCode(
     "DATA_RULE_CONFLICT",
     Severity.WARNING,
     "masks",
-    "The data rules of a topic withhold or refuse its records, leave a field clear, or keep tombstones from"
-    " deleting.",
+    "The data rules of a topic withhold or refuse its records, leave a field unmasked, or prevent"
+    " tombstones from deleting records.",
     "change the rule, the schema or the topic's setting",
 )
 DATA_RULES_UNCHECKED: Final = FindingCode(
     "DATA_RULES_UNCHECKED",
     Severity.UNKNOWN,
     "masks",
-    "The data rules were not tried on the records of some topics.",
-    "ask as a user who reads them unmasked, or try them with `rivven rules test`",
+    "The data rules were not tested on the records of some topics.",
+    "run the check as a user who may read the records unmasked, or test the rules with `rivven rules test`",
 )
 
 _TOPICS_NAMED: Final = 5
@@ -37,6 +37,6 @@ async def rules_in_force(context: CheckContext) -> AsyncIterator[Finding]:
         yield DATA_RULE_CONFLICT.finding(each.warning, subject=f"topic {each.topic}", remedy=each.cure)
     if review.unchecked:
         yield DATA_RULES_UNCHECKED.finding(
-            "you may not read them unmasked, a leader is silent, or the time ran out",
+            "you may not read them unmasked, a partition leader does not respond, or the check timed out",
             subject=f"records of {first_few(sorted(review.unchecked), _TOPICS_NAMED)}",
         )

@@ -63,7 +63,7 @@ def realm_problem(realms: Realms, realm: str, host: str) -> str | None:
     if state != "active":
         return f"there is no {realm!r}" if state is None else f"{realm} is {state}"
     if not _in_networks(host, realms.tenants[tenant_of(realm)].networks):
-        return f"{host} is outside the networks of {tenant_of(realm)}"
+        return f"{host} is outside the allowed networks of {tenant_of(realm)}"
     return None
 
 

@@ -40,11 +40,13 @@ async def positions(context: CheckContext) -> AsyncIterator[Finding]:
             yield TRANSFORM_LOST_OFFSETS.finding(
                 f"its group has lost offsets in {each.input}",
                 subject=each.name,
-                remedy=f"set those of the group transform.{each.name} with `rivven group reset-offsets`",
+                remedy=(
+                    f"set the offsets of the group transform.{each.name} with `rivven group reset-offsets`"
+                ),
             )
         if each.newly_skipped:
             yield TRANSFORM_SKIPPED_INPUT.finding(
                 f"{each.newly_skipped} input records were deleted before it read them",
                 subject=each.name,
-                remedy=f"raise the retention of {each.input}; the next deployment ends this warning",
+                remedy=f"raise the retention of {each.input}; the next deployment clears this warning",
             )

@@ -160,7 +160,11 @@ class RequestAuthentication:
                 self._audit_login(mechanism, peer, step.principal.realm, step)
                 self._metrics.authenticated(mechanism)
             return step
-        reason = step.reason if isinstance(step, Rejected) else "the conversation needs a second message"
+        reason = (
+            step.reason
+            if isinstance(step, Rejected)
+            else "the SASL mechanism needs a second message, which HTTP authentication cannot carry"
+        )
         self._audit_login(mechanism, peer, login.realm if login else "", reason=reason)
         _log.warning(
             "authentication from %s on %s by %s failed: %s", peer.host, peer.listener, mechanism, reason
@@ -231,24 +235,24 @@ class RequestAuthentication:
             return mechanism, await self._verify_password(by.passwords, value.strip(), peer)
         if mechanism == BEARER:
             return mechanism, await self._verify_token(by.bearer, value.strip(), peer, realms)
-        return mechanism, Rejected("an Authorization header that is neither Basic nor Bearer")
+        return mechanism, Rejected("the Authorization header is neither Basic nor Bearer")
 
     async def _verify_password(self, passwords: PasswordLogin | None, value: str, peer: HttpPeer) -> Step:
         if passwords is None:
-            return Rejected("Basic is not offered")
+            return Rejected("Basic authentication is not enabled")
         try:
             user, colon, password = b64decode(value, validate=True).decode().partition(":")
         except ValueError:
-            return Rejected("Basic credentials that are not base64 of UTF-8")
+            return Rejected("the Basic credentials are not base64 of UTF-8")
         if not colon or not user or not password:
-            return Rejected("Basic credentials without user or password")
+            return Rejected("the Basic credentials lack a user or a password")
         return await passwords.verify(user, password, peer.host)
 
     async def _verify_token(
         self, bearer: BearerVerifier | None, value: str, peer: HttpPeer, realms: Sequence[str]
     ) -> Step:
         if bearer is None:
-            return Rejected("Bearer is not offered")
+            return Rejected("Bearer authentication is not enabled")
         for realm in ("",) if value.startswith(OWN_PREFIX) else realms:  # An API token has its own realm.
             verify = partial(bearer.verify, realm=realm) if realm else bearer.verify
             begun = verify(value, peer.host, self._clock.now_ms())
@@ -259,7 +263,7 @@ class RequestAuthentication:
 
     def _verify_certificate(self, certificates: CertificateVerifier | None, peer: HttpPeer) -> Step:
         if certificates is None or peer.certificate is None:
-            return Rejected("client certificates are not offered")
+            return Rejected("client certificate authentication is not enabled")
         return certificates.verify(peer.certificate, self._clock.now_ms())
 
 

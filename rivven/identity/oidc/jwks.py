@@ -135,7 +135,7 @@ class IssuerKeys:
         except FetchFailed as error:
             self._on_fetch_failed(str(error))
         except Exception as error:  # noqa: BLE001 - keys that are no longer refreshed are an outage
-            _log.exception("fetching the keys of %s failed in a way nobody thought of", self.source.issuer)
+            _log.exception("fetching the keys of %s failed unexpectedly", self.source.issuer)
             self._on_fetch_failed(type(error).__name__)
         else:
             self._on_keys_fetched(keys)

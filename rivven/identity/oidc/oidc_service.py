@@ -150,7 +150,7 @@ class Oidc:
                 )
 
     def _on_issuers_changed(self, sessions: Sessions) -> None:
-        sessions.recheck_soon("other issuers are trusted now")
+        sessions.recheck_soon("the trusted issuers have changed")
 
     def _revocation_reason(self, credential: Credential) -> str | None:
         return next(filter(None, map(self._revocation_of, self.issuers.credential_aliases(credential))), None)
@@ -180,10 +180,10 @@ class Oidc:
         except ConfigError as error:
             if self._file is not None:
                 self._file.refused()
-            _log.error("%s: not taken over, the issuers stay as they were: %s", ISSUERS_FILE, error)
+            _log.error("%s: not reloaded, so the trusted issuers are unchanged: %s", ISSUERS_FILE, error)
         else:
             self._replace_listed_issuers(listed, content)
-            _log.info("%s: taken over, %d issuers are trusted", ISSUERS_FILE, len(self.issuers.names()))
+            _log.info("%s: reloaded, %d issuers are trusted", ISSUERS_FILE, len(self.issuers.names()))
 
     def _reload_own_token(self) -> None:
         if self._cluster is None:
@@ -192,7 +192,7 @@ class Oidc:
             issuer = own_issuer(self._cluster.settings)
             _check_issuers_compatible(self._config, self._listed, issuer)
         except ConfigError as error:
-            problem = f"{OWN_TOKEN}: not taken over, the issuers stay as they were: {error}"
+            problem = f"{OWN_TOKEN}: not reloaded, so the trusted issuers are unchanged: {error}"
             self._own_token_problems = [problem]
             _log.error("%s", problem)
         else:

@@ -17,10 +17,10 @@ DIRECTORY_REFUSES_BROKER = FindingCode(
     "DIRECTORY_REFUSES_BROKER",
     Severity.ERROR,
     "directory",
-    "The password provider's directory refuses the broker's own account. Its users cannot log in, and"
-    " those who have left keep their sessions and tokens.",
-    "correct `bind_password`; or mend the account in the directory, and run"
-    " `rivven auth clear-refusals BIND_DN`",
+    "The password provider's directory refuses the broker's own account. The directory's users cannot log"
+    " in, and deleted or disabled users keep their sessions and tokens.",
+    "correct `bind_password`; or fix the account in the directory, and run `rivven auth clear-refusals"
+    " BIND_DN`",
     exit_code=11,  # Authentication
 )
 DIRECTORY_UNAVAILABLE = FindingCode(
@@ -28,7 +28,7 @@ DIRECTORY_UNAVAILABLE = FindingCode(
     Severity.WARNING,
     "directory",
     "The password provider could not look up some users in its latest round. They keep their sessions and"
-    " tokens, even if they have left.",
+    " tokens, even if they were deleted or disabled.",
     "the node's log has the reason; test the settings with `rivven auth try-login`",
 )
 
@@ -56,5 +56,5 @@ async def password_provider(context: _Context) -> AsyncIterator[Finding]:
             text += f" {account.name}: {refusal}"
         yield DIRECTORY_REFUSES_BROKER.finding(text, subject=subject)
     elif logins.users_unchecked:
-        text = "it could not look up some users, who keep their sessions and tokens"
+        text = "the provider could not look up some users, who keep their sessions and tokens"
         yield DIRECTORY_UNAVAILABLE.finding(text, subject=subject)

@@ -73,7 +73,7 @@ _REFUSED_BEFORE = Refused(
     f"it is not asked: it has refused this password in the last {REFUSAL_SECS // 60} minutes"
 )
 _UNANSWERED_BEFORE = Unavailable(
-    f"it is not asked: it has stayed silent about this password in the last {REFUSAL_SECS // 60} minutes"
+    f"it is not asked: it gave no answer for this password in the last {REFUSAL_SECS // 60} minutes"
 )
 
 Key = TypeVar("Key")
@@ -350,7 +350,7 @@ class ProviderLogins:
     def groups_left(self, principal: Principal, stored: tuple[str, ...]) -> tuple[str, ...] | str:
         """Returns the groups that a stored login still has, or a text that says why it cannot act."""
         if (name := self.name_of(principal)) is None:
-            return "is no name of the password provider any more"
+            return "is no longer a user of the password provider"
         if (standing := self._standings.get(name)) is None:
             if not self.calls.lookup_problem:
                 return "could not be looked up at the password provider"
@@ -451,7 +451,7 @@ class ProviderLogins:
         """Returns why a login cannot be this provider's any more, whether or not its user has left."""
         section = self.section
         if (credential.issuer, credential.id) != (section.name, section.principal_name(credential.subject)):
-            return "the password provider or its prefix is another one now"
+            return "the password provider or its prefix has changed"
         return self._names.problem(credential.id)
 
     def no_longer_valid(self, credential: Credential, groups: Sequence[str] | None = None) -> str | None:

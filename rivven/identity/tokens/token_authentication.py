@@ -106,7 +106,7 @@ class TokenAuthentication:
         self.origins: dict[str, Callable[[Credential], str | None]] = {}
         """By origin kind: a function that returns why such a credential is no longer valid, or None. A token
         whose origin kind has no entry is refused."""
-        self.judge_maker: Callable[[Credential], str | None] = lambda _origin: "its maker cannot be checked"
+        self.judge_maker: Callable[[Credential], str | None] = lambda _origin: "its creator cannot be checked"
         """Takes the place of `origins` if a user of the password provider has made a token for somebody else.
         Only tokens of 0.7.0 have such an origin.
         """
@@ -215,7 +215,7 @@ class TokenAuthentication:
             return Rejected(f"{what}: {problem}")
         realm = self.realm_of(token)
         if realm is None:
-            return Rejected(f"{what}: its namespace is gone")
+            return Rejected(f"{what}: its namespace no longer exists")
         ends = token.expires_at_ms
         # A session with the secret from before a rotation ends with the overlap of the two secrets.
         if version != token.version:
@@ -315,7 +315,7 @@ class TokenAuthentication:
             return None
         token = self.lookup(credential.id)
         if token is None:
-            return "the API token is no more"
+            return "the API token no longer exists"
         state = token.state(now_ms)
         if state != "active":
             return f"the API token is {state}"

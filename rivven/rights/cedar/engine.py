@@ -44,8 +44,10 @@ _OF_SESSION = {
 """Maps each attribute of a Cedar request's context to the `Subject` attribute that supplies it."""
 
 _NO_PERMIT = Decision.no_opinion("no policy permits it", engine=ENGINE)
-_NOT_A_USER = Decision.no_opinion("policies are about users", engine=ENGINE)
-_NOT_IN_SCHEMA = Decision.no_opinion("policies have no word for it", engine=ENGINE)
+_NOT_A_USER = Decision.no_opinion("Cedar policies apply only to users", engine=ENGINE)
+_NOT_IN_SCHEMA = Decision.no_opinion(
+    "the Cedar schema does not cover this operation on this resource type", engine=ENGINE
+)
 
 
 class CompiledPolicies:
@@ -223,7 +225,7 @@ class _Memory:
             return decide(self.asker(key))
         except ValueError:
             # Cedar cannot evaluate names with lone surrogates, so they are denied.
-            return Decision.deny("the policy engine cannot take these names", engine=ENGINE)
+            return Decision.deny("the policy engine cannot process these names", engine=ENGINE)
 
     def asker(self, key: tuple[Any, ...]) -> Asker:
         """Build the `Asker` (Cedar's principal and request context) from a subject's cache key."""

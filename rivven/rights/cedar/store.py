@@ -103,7 +103,9 @@ class PolicyStore:
             self._observer.policy_reload_failed()
             self._problems = [str(problem) for problem in refused.problems]
             for problem in refused.problems:
-                _log.error("policies are refused, those from before stay in force: %s", problem)
+                _log.error(
+                    "the changed policies are refused, so the previous ones stay in force: %s", problem
+                )
             return
         except Exception:
             self._observer.policy_reload_failed()  # an unexpected error is a failed reload too

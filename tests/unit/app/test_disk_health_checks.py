@@ -55,4 +55,4 @@ def test_disk_figures_match_the_latency_histogram():
 )
 def test_write_ahead_log_is_advised_only_where_it_would_help(wal, files, words):
     cure = finding((60, 0.1, 0), files=files, wal=wal).remedy
-    assert words in cure and ("write-ahead" in cure) == bool(words) and "3,000 writes" in cure
+    assert words in cure and ("write-ahead" in cure) == bool(words) and "3,000 write IOPS" in cure

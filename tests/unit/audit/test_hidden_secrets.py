@@ -60,7 +60,7 @@ def test_secret_hiding_leaves_ordinary_names_unchanged() -> None:
         "topic:rvi_customer_orders_v1",
         "surveyJanuaryResults.v1",
         "secret:token-hash",
-        "Basic credentials without user or password",
+        "the Basic credentials lack a user or a password",
         "user:CN=alice,OU=payments",
         "consumer-shop-1-0b7e3c1e-52a4-4b7e-9d3e-7f1f0c6a9b21",
         "0123456789abcdef" * 4,

@@ -114,8 +114,8 @@ def test_doctor_command_distinguishes_a_closed_port_from_one_that_answers(listen
     [
         ({}, "ok", "until"),
         ({"issued": -77}, "ok", "until"),
-        ({"issued": -85}, "warning", "before it ends"),
-        ({"issued": -100}, "failed", "ended on"),
+        ({"issued": -85}, "warning", "before it expires"),
+        ({"issued": -100}, "failed", "expired on"),
         ({"issued": 10}, "failed", "valid from"),
         ({"host": "other.example"}, "failed", "is for other.example, not for localhost"),
         ({"days": 2}, "ok", "until"),

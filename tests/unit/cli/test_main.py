@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 import subprocess
 import sys
 from pathlib import Path
@@ -33,6 +34,25 @@ def test_every_command_has_help_that_says_what_it_does(
     text = capsys.readouterr().out
     assert text.startswith("Usage: rivven")
     assert len(text.split("\n\n")[1].strip()) > 10
+
+
+def test_no_summary_is_cut_at_80_columns() -> None:
+    for path, group in every_command():
+        if not path or not isinstance(group, click.Group):
+            continue
+        listed = group.get_help(click.Context(group, terminal_width=80)).partition("Commands:")[2]
+        assert max(map(len, listed.splitlines())) <= 80, path
+        assert not re.search(r"(?m)\.\.\.$", listed), path
+        for name, command in group.commands.items():
+            if not command.hidden:
+                summary = command.get_short_help_str(limit=1000)
+                assert "".join(summary.split()) in "".join(listed.split()), (path, name)
+
+
+def test_cluster_status_help_explains_its_fields(capsys: pytest.CaptureFixture[str]) -> None:
+    assert run(["cluster", "status", "--help"]) == 0
+    explained = re.findall(r"`(\w+)` is ", capsys.readouterr().out)
+    assert {"healthy", "whole", "bears_losses", "level"} <= set(explained)
 
 
 def test_command_list_summaries_match_each_commands_own_help() -> None:
@@ -87,6 +107,11 @@ def failure(arguments: list[str], capsys: pytest.CaptureFixture[str]) -> tuple[i
     ("arguments", "reason", "hint"),
     [
         (["topc"], "No such command 'topc'. Did you mean topic?", "rivven --help"),
+        (
+            ["hash-password"],
+            "No such command 'hash-password'. Did you mean auth hash-password?",
+            "rivven --help",
+        ),
         (["tokens"], "No such command 'tokens'. Did you mean auth token?", "rivven --help"),
         (
             ["backup"],

@@ -131,7 +131,7 @@ def test_renew_bounds_the_lifetime_and_never_outlives_an_authority_of_the_chain(
     issuing = install(Authority("issuing", root, seconds=1000 * DAY_S), root)
     made_elsewhere(issuing, days=(-3650, 0))
     before = files()
-    assert "ends in 30 days" in tls("renew pki/server.crt", Exit.USAGE)
+    assert "expires in 30 days" in tls("renew pki/server.crt", Exit.USAGE)
     assert files() == before
     install(issuing)
     tls("renew pki/server.crt")

@@ -21,7 +21,7 @@ async def test_source_that_fails_keeps_its_entries_and_is_named_until_it_is_read
     broken = True
     await until(lambda: expiries.all().unknown)
     assert expiries.all() == Expiries(
-        found.entries, ["the ends of bridges are not known; see this node's log"]
+        found.entries, ["the expiry dates of bridges are not known; see this node's log"]
     )
     broken = False
     await until(lambda: not expiries.all().unknown)

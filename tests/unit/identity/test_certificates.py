@@ -143,8 +143,8 @@ def test_certificate_with_a_local_name_is_refused_unless_a_prefix_sets_it_apart(
     for local, files, word in (
         (Local(users=["shop"]), shop, "local user"),
         (Local(super_users=["shop"]), shop, "super user"),
-        (Local(), authority.issue("ANONYMOUS"), "means something else"),
-        (Local(), authority.issue("a\nb"), "means something else"),
+        (Local(), authority.issue("ANONYMOUS"), "is reserved"),
+        (Local(), authority.issue("a\nb"), "is reserved"),
     ):
         assert word in reason(authentication(local).verify(files.der, NOW_MS))
     assert isinstance(authentication(Local()).verify(group.der, NOW_MS), Authenticated)

@@ -14,13 +14,13 @@ from tests.unit.identity.own_names import NAMES
 @pytest.mark.parametrize(
     ("name", "reason"),
     [
-        ("*", "means something else"),
-        ("ANONYMOUS", "means something else"),
+        ("*", "is reserved"),
+        ("ANONYMOUS", "is reserved"),
         ("", "characters long"),
         ("x" * (NAME_CHARACTERS_MAX + 1), "characters long"),
-        ("bob\n", "means something else"),
-        (" bob", "means something else"),
-        ("bob\u202e", "means something else"),
+        ("bob\n", "is reserved"),
+        (" bob", "is reserved"),
+        ("bob\u202e", "is reserved"),
     ],
 )
 def test_reserved_or_invalid_external_user_and_group_names_are_refused(name: str, reason: str) -> None:

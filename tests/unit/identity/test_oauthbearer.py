@@ -120,8 +120,8 @@ def test_oauthbearer_authzid_must_be_the_principal_or_empty(authzid: str) -> Non
         (message(token(key=FOREIGN)), "signature: "),
         (message(token(aud="else")), "aud: "),
         (message("garbage"), "not a signed JWT"),
-        (message(token(), "a=alice"), "authorisation identity is not the principal kc-alice"),
-        (message(token(), "a=root"), "authorisation identity is not"),
+        (message(token(), "a=alice"), "authorization identity (authzid) is not the principal kc-alice"),
+        (message(token(), "a=root"), "authorization identity (authzid) is not"),
     ],
 )
 def test_oauthbearer_answers_every_bad_token_alike(data: bytes, reason: str) -> None:
@@ -152,7 +152,7 @@ def test_oauthbearer_accepts_no_further_message_after_a_valid_token(again: bytes
 
 def test_oauthbearer_without_tls_is_refused_before_the_token_is_checked() -> None:
     found = begin(context=AuthContext("main", HOST, False)).step(message(token()), NOW)
-    assert found == Rejected("a bearer token on a connection without TLS (RFC 7628 4)")
+    assert found == Rejected("the client sent a bearer token on a connection without TLS (RFC 7628 4)")
 
 
 @pytest.mark.parametrize(("known", "ends"), [(True, Authenticated), (False, Challenge)])

@@ -144,7 +144,7 @@ def test_oversized_sasl_token_never_reaches_the_mechanism() -> None:
     sasl = exchange()
     sasl.handshake("ONE", 0)
     assert sasl.authenticate(b"x" * (TOKEN_BYTES_MAX + 1), 0) == Rejected(
-        "a token larger than any mechanism needs"
+        "the SASL message is larger than any mechanism needs"
     )
 
 

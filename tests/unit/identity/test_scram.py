@@ -190,7 +190,7 @@ def test_scram_proof_can_be_tried_only_once() -> None:
     authenticator = conversation(Directory(("alice", verifier())))
     assert isinstance(log_in(authenticator, "alice", "wrong"), Rejected)
     assert authenticator.step(b"c=biws,r=x,p=AAAA", 0) == Rejected(
-        "a token after the end of the conversation"
+        "the client sent a SASL message after the exchange had finished"
     )
 
 

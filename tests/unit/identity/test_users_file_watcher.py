@@ -165,6 +165,8 @@ class TestFollowing:
         assert told.value.exit_code == ExitCode.CONFIG
         write(path, "users: {ann: {}}\n")
         store = Store(Stored("ann", verifiers=(VERIFIER,)))
-        with pytest.raises(StartFailed, match="in the users file and in the metadata at once: ann") as told:
+        with pytest.raises(
+            StartFailed, match="defined both in the users file and in the metadata: ann"
+        ) as told:
             self.follow(path, store)[0].load()
         assert "rivven user delete" in told.value.hint

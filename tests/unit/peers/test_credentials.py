@@ -171,7 +171,7 @@ async def test_configured_node_certificate_is_checked_at_start(
         nodes.start(1, A, {**tls, "ca_path": Authority("other").issue(tmp_path, "other")["ca_path"]})
     later = SimpleNamespace(now_ms=lambda: SystemClock().now_ms() + 70 * 3_600_000)
     nodes.start(1, A, tls).links.report_expiries_to(ExpiryList(later, Metrics(), Tasks()))
-    assert "cluster.tls.cert_path: a certificate of the chain ends in 2.0 hours" in caplog.text
+    assert "cluster.tls.cert_path: a certificate in the chain expires in 2.0 hours" in caplog.text
 
 
 async def test_configured_node_certificates_are_reloaded_and_the_node_key_is_kept(

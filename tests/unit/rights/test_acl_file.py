@@ -63,8 +63,8 @@ def test_unknown_resource_type_in_an_acl_file_means_user_and_delegation_token() 
     ("change", "reason"),
     [
         ({"extra": "x"}, "ACL 2: an ACL must have the keys principal, host"),
-        ({"host": 7}, "ACL 2: host: must be a text"),
-        ({"resource": ""}, "ACL 2: resource: must be a text"),
+        ({"host": 7}, "ACL 2: host: must be a non-empty string"),
+        ({"resource": ""}, "ACL 2: resource: must be a non-empty string"),
         ({"resource_type": "table"}, "resource_type: must be one of topic"),
         ({"pattern": "match"}, "pattern: must be one of literal, prefixed"),
         ({"operation": "any"}, "operation: must be one of all, read"),

@@ -138,7 +138,7 @@ def test_access_explanation_names_every_blocking_policy(tmp_path: Path) -> None:
 def test_access_explanation_gives_one_denial_for_a_name_that_is_not_valid_unicode(tmp_path: Path) -> None:
     world = world_of_policies(tmp_path, POLICIES)
     found = world.about("user:ann", Action(WRITE, TOPIC, "\ud800"))
-    assert [denial.reason for denial in found.denials] == ["the policy engine cannot take these names"]
+    assert [denial.reason for denial in found.denials] == ["the policy engine cannot process these names"]
 
 
 def test_listing_who_may_do_an_action_includes_principals_named_in_cedar_policies(tmp_path: Path) -> None:

@@ -91,7 +91,7 @@ def test_policy_test_of_an_action_with_several_operations_needs_all_allowed(tmp_
         ("tests: [1]", "test 1: a test must be a mapping"),
         (entry(expected="maybe"), "expected: must be allow or deny"),
         (entry(principal="group:g"), "must be written user:NAME"),
-        (entry(principal=""), "principal: must be a text"),
+        (entry(principal=""), "principal: must be a non-empty string"),
         (entry(resource="'topic:a*'", action="fly"), "neither an action nor an operation"),
         (entry(resource="'topic:*'"), "must name one resource"),
         (entry(resource="'*'"), "must name one resource"),

@@ -107,11 +107,11 @@ def test_roles_file_may_be_empty(text: bytes) -> None:
         ),
         (
             b"roles:\n  a:\n    permissions:\n      - resource: topic:x",
-            "r.yaml:4: actions, users and groups must be a list of texts",
+            "r.yaml:4: actions, users and groups must be a list of strings",
         ),
         (
             b"roles:\n  a:\n    permissions:\n      - resource: topic:x\n        actions: produce",
-            "r.yaml:4: actions, users and groups must be a list of texts",
+            "r.yaml:4: actions, users and groups must be a list of strings",
         ),
         (
             b"roles:\n  a:\n    permissions:\n      - {resource: topic:x, actions: [eat]}",
@@ -121,7 +121,7 @@ def test_roles_file_may_be_empty(text: bytes) -> None:
         (b"roles:\n  a: {}\n  a: {}", "r.yaml: line 3 column 3: the key 'a' is given twice"),
         (b"bindings:\n  ghost: {users: [a]}", "r.yaml:2: there is no role 'ghost'"),
         (b"bindings:\n  admin: {user: [a]}", "r.yaml:2: unknown key 'user'"),
-        (b"bindings:\n  admin: {users: a}", "r.yaml:2: actions, users and groups must be a list of texts"),
+        (b"bindings:\n  admin: {users: a}", "r.yaml:2: actions, users and groups must be a list of strings"),
         (b"bindings:\n  admin:\n    users:\n      - ''", "r.yaml:4: a user or group name must have"),
         (
             b"bindings:\n  admin:\n    users: ['Group:a']",

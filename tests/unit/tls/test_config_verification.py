@@ -93,8 +93,8 @@ def only(found: list[TlsFinding], verdict: str, key: str, text: str) -> None:
 def test_tls_verify_finds_no_problem_in_a_sound_configuration(shop: Workshop) -> None:
     found = judged(config(shop.pair("127.0.0.1", "localhost")), shop.ca)
     assert bad(found) == []
-    assert [item.text.partition(" to ")[0] for item in found] == [
-        "counts",
+    assert [item.text.partition(" to ")[0].partition(" until ")[0] for item in found] == [
+        "valid",
         f"a client that trusts {shop.ca} connects",
     ]
 
@@ -142,7 +142,7 @@ def test_tls_verify_needs_the_admin_certificate_to_cover_some_host_name(shop: Wo
     ("ago", "live", "verdict", "text"),
     [
         (0, 90, OK, ""),
-        (70, 90, WARNING, "counts to"),
+        (70, 90, WARNING, "valid until"),
         (91, 90, PROBLEM, "certificate 1 ended at"),
         (-2, 90, PROBLEM, "certificate 1 begins at"),
     ],
@@ -251,7 +251,7 @@ def test_tls_verify_reports_crls_by_their_expiry(
     tls = asking(shop, crl_path=str(shop.crl(ago=ago, live=live)), crl_expired=expired)
     [found] = [item for item in judged(tls) if item.key == "server.tls.crl_path"]
     assert found.verdict == verdict
-    assert "the list of CN=Example CA counts to" in found.text
+    assert "the CRL of CN=Example CA is valid until" in found.text
 
 
 def test_tls_verify_checks_a_large_crl_like_any_other(shop: Workshop) -> None:

@@ -46,10 +46,10 @@ async def test_certificate_expiry_warnings_come_at_30_7_and_1_days_and_at_expiry
         watch.refresh()
         told += [(day, record.levelname, re.split(r": | \(", record.message)[1]) for record in caplog.records]
     assert told == [
-        (10, "WARNING", "a certificate of the chain ends in 30.0 days"),
-        (33, "WARNING", "a certificate of the chain ends in 7.0 days"),
-        (39, "ERROR", "a certificate of the chain ends in 24.0 hours"),
-        (40, "ERROR", "a certificate of the chain has ended"),
+        (10, "WARNING", "a certificate in the chain expires in 30.0 days"),
+        (33, "WARNING", "a certificate in the chain expires in 7.0 days"),
+        (39, "ERROR", "a certificate in the chain expires in 24.0 hours"),
+        (40, "ERROR", "a certificate in the chain has expired"),
     ]
 
 
@@ -59,11 +59,13 @@ async def test_replacement_certificate_that_expires_soon_is_warned_of_again(
     world = World(tmp_path)
     world.write(world.root.issue(begin=-85 * DAY_S))
     world.section("one")
-    assert "ends in 5.0 days" in caplog.text
+    assert "expires in 5.0 days" in caplog.text
     caplog.clear()
     world.write(world.root.issue(begin=-87 * DAY_S, seconds=3 * DAY_S))
     await world.tls.poll_once()
-    assert "server.tls.cert_path: a certificate of the chain ends in 3.0 days (CN=localhost)" in caplog.text
+    assert (
+        "server.tls.cert_path: a certificate in the chain expires in 3.0 days (CN=localhost)" in caplog.text
+    )
 
 
 async def test_start_with_a_certificate_that_clients_would_refuse_is_reported(
@@ -153,8 +155,8 @@ async def test_crl_and_certificate_are_due_by_their_own_lifetime(tmp_path, caplo
     world.section("mtls")
     assert world.metric("rivven_expiry_due")[("crl", "listeners.mtls.tls.crl_path")] == due
     assert world.metric("rivven_expiry_due")[("certificate", "listeners.mtls.tls.cert_path")] == due
-    assert ("listeners.mtls.tls.crl_path: a CRL ends in" in caplog.text) is due
-    assert ("listeners.mtls.tls.cert_path: a certificate of the chain ends in" in caplog.text) is due
+    assert ("listeners.mtls.tls.crl_path: a CRL expires in" in caplog.text) is due
+    assert ("listeners.mtls.tls.cert_path: a certificate in the chain expires in" in caplog.text) is due
 
 
 async def test_short_lived_certificate_hides_no_issuer_that_is_due(tmp_path):

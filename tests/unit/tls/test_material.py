@@ -160,7 +160,7 @@ async def test_crl_expiry_takes_effect_at_the_moment_it_expires(world: World) ->
         await tasks.cancel_all()
     (why,) = world.told
     assert why == (
-        "listeners.mtls.tls.crl_path: the list of CN=clients has expired: its certificates are refused"
+        "listeners.mtls.tls.crl_path: the CRL of CN=clients has expired: its certificates are refused"
     )
     assert world.trail.events[0].reason == why
     assert world.metric("rivven_tls_crl_days")[("listeners.mtls.tls.crl_path",)] < 0

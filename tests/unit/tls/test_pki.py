@@ -181,7 +181,7 @@ def test_generated_certificate_lifetime_is_limited_to_397_days(lifetime: timedel
 def test_generated_certificate_does_not_outlive_its_ca() -> None:
     key = pki.make_key()
     short = pki.make_authority(pki.subject_name("short"), key, NOW, 30 * DAY)
-    with pytest.raises(pki.PkiError, match="ends in 30 days: give a shorter"):
+    with pytest.raises(pki.PkiError, match="expires in 30 days: give a shorter"):
         leaf("client", signer=pki.Authority((short,), key), lifetime=31 * DAY)
     with pytest.raises(pki.PkiError, match="7300"):
         pki.make_authority(pki.subject_name("long"), key, NOW, 7301 * DAY)

@@ -69,7 +69,7 @@ def _as_start_failures() -> Iterator[None]:
     try:
         yield
     except (RivvenError, OSError) as error:
-        hint = remedy_for(error, "mend that and run the command again")
+        hint = remedy_for(error, "fix that and run the command again")
         raise StartFailed(f"the folder was not imported: {error}", hint, ExitCode.STORAGE) from None
 
 

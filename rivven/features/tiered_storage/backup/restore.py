@@ -99,7 +99,7 @@ def _as_start_failures(config: Config) -> Iterator[None]:
     except KeyProviderError as error:
         raise key_provider_failure(config.storage.encryption, error) from None
     except (RivvenError, OSError) as error:
-        hint = remedy_for(error, "mend that and run the command again")
+        hint = remedy_for(error, "fix that and run the command again")
         raise StartFailed(f"the cluster was not restored: {error}", hint, ExitCode.STORAGE) from None
 
 
@@ -170,8 +170,8 @@ def _admitting_takeover(config: Config, restoration: Restoration) -> Iterator[No
             raise
         place = "prefix" if _remote(config).folder is None else "folder"
         hint = (
-            f"the restore has begun to take over the {place}, so the old cluster may be fenced from it:"
-            " mend that and run the command again"
+            f"the restore has begun to take over the {place}, so the old cluster may be fenced from it: fix"
+            " that and run the command again"
         )
         raise StartFailed(failure.reason, hint, failure.exit_code) from None
 

@@ -23,6 +23,8 @@ REVOCATION_MAY_MISS: Final = FindingCode(
 @health_check(REVOCATION_MAY_MISS, tenants="tenant", on_request=True)
 async def revocations(context: AdminCheckContext) -> AsyncIterator[Finding]:
     async for each in RevocationRoutes(context.admin).find_warnings(context.call):
-        remedy = f"revoke what was meant, then `rivven revocation delete {each.id}`" if each.id else None
+        remedy = (
+            f"revoke the intended credential, then `rivven revocation delete {each.id}`" if each.id else None
+        )
         text = f"it may never match: {each.warning}"
         yield REVOCATION_MAY_MISS.finding(text, subject=each.name, remedy=remedy)

@@ -76,7 +76,7 @@ async def quotas(context: AdminCheckContext) -> AsyncIterator[Finding]:
     if not entities:
         return
     known = names_visible_to_caller(context.call, context.admin.names)
-    remedy = "set what was meant, then `rivven quota delete`"
+    remedy = "set the intended quota, then `rivven quota delete`"
     async for entity in iterate_with_pauses(entities, _RULES_A_TURN):
         unknown = known.quota_warnings(dict(entity))
         for finding in judge_rule(f"quota {entity_key(entity)}", remedy, unknown=unknown):

@@ -22,8 +22,8 @@ TOKEN_ESCAPES_DENIALS: Final = FindingCode(
     "TOKEN_ESCAPES_DENIALS",
     Severity.WARNING,
     "tokens",
-    "A group or role is denied something, or there is a policy. That may miss an API token, because the"
-    " groups of its external owner are unknown.",
+    "A policy, or a Deny rule for a group or role, may not apply to an API token, because the groups of the"
+    " token's external owner are unknown.",
     "let the owner log in once (in a cluster, after `rivven cluster upgrade`), or revoke the token",
 )
 
@@ -36,7 +36,10 @@ async def unknown_groups(context: AdminCheckContext) -> AsyncIterator[Finding]:
     if not tokens or not GrantFinder(lambda: own.metadata.image, own.roles, own.chain).groups_may_limit():
         return
     for token in tokens:
-        text = f"it may escape the denial of a group, because the groups of {token.owner} are unknown"
+        text = (
+            f"a group's Deny rule may not apply to this token, because the groups of {token.owner} are"
+            " unknown"
+        )
         yield TOKEN_ESCAPES_DENIALS.finding(text, subject=f"token {token.label} ({token.token_id})")
 
 
@@ -48,7 +51,7 @@ async def scopes(context: AdminCheckContext) -> AsyncIterator[Finding]:
     known = names_visible_to_caller(context.call, context.admin.names)
     if context.call.realm is not None:  # Its tokens may name the roles of another namespace.
         known = KnownNames(roles=known.roles)
-    remedy = "make a token with the scope that was meant"
+    remedy = "create a token with the intended scope"
     async for token in iterate_with_pauses(tokens, 8):
         for entry in token.scope or ():
             doubt, unknown = why_scope_never_matches(entry), known.scope_warnings([entry])

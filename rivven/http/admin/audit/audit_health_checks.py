@@ -26,7 +26,8 @@ AUDIT_SHARE_LOW: Final = FindingCode(
     "AUDIT_SHARE_LOW",
     Severity.WARNING,
     "audit",
-    "A user's changes have used half of its share of an audit trail. Once it is used up, they are refused.",
+    "A user's changes have used half of that user's quota of space in an audit trail. Once the quota is"
+    " used up, the user's changes are refused.",
     "stop that user's flood of changes, or enlarge the trail",
 )
 AUDIT_EXPOSES_TOKEN: Final = FindingCode(
@@ -56,7 +57,10 @@ _SPARE_SHARE: Final = 0.25
 _KINDS: Final = {
     "token": ("API token {}", "revoke it: rivven auth token revoke {}"),
     "invitation": ("the invitation of tenant {}", "use it at once, or replace it by a new one for {}"),
-    "jwt": ("the unexpired JWT of {}", "revoke {} with `rivven revocation create`, unless you have"),
+    "jwt": (
+        "the unexpired JWT of {}",
+        "revoke {} with `rivven revocation create`, unless it is already revoked",
+    ),
 }
 """What each kind of token is called, and its remedy."""
 

@@ -180,7 +180,7 @@ class ClusterInfo(BaseModel):
     stranded: Affected = Field(default_factory=Affected, description="A replica cannot leave a drained node.")
     few_copies: Affected = Field(default_factory=Affected, description="Topics with under three replicas.")
     bear_fewer: Affected = Field(
-        default_factory=Affected, description="Topics that bear fewer losses than bears_losses."
+        default_factory=Affected, description="Topics that tolerate fewer node failures than bears_losses."
     )
     weak_racks: list[WeakRack] = Field(default=[], description="Empty with fewer than two racks.")
     balance: Balancing | None = Field(default=None, description="Null without a controller.")

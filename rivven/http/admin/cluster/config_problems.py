@@ -37,7 +37,9 @@ class ConfigWarning(BaseModel):
     """A value that has no effect. That may be intended, so the cluster counts as healthy."""
 
     kind: Literal["hidden", "ignored"] = Field(
-        description="hidden: a dynamic setting overrides it. ignored: a variable only nearly names a setting."
+        description=(
+            "hidden: a dynamic setting overrides it. ignored: an environment variable's name is misspelt."
+        )
     )
     nodes: list[int]
     problem: str
@@ -68,16 +70,20 @@ def problems_of_nodes(reports: Mapping[int, NodeReport]) -> Iterator[ConfigFindi
         yield ConfigFinding(
             kind="refused",
             nodes=nodes,
-            problem=f"a change was refused on {format_nodes(nodes)}, and what was in force before stays:"
-            f" {line}",
-            next="mend the file or put it back; it is read again without a restart",
+            problem=(
+                f"a change was refused on {format_nodes(nodes)}, and the previous version stays in use:"
+                f" {line}"
+            ),
+            next="fix or restore the file; the node reloads it without a restart",
         )
     for line, nodes in _nodes_by_text({key: each.stale for key, each in reports.items()}).items():
         yield ConfigFinding(
             kind="stale",
             nodes=nodes,
             problem=f"on {format_nodes(nodes)}, {line}",
-            next="see the provider and the node's log; until then the keys of the last fetch count",
+            next=(
+                "see the provider and the node's log; until then the node uses the keys that it last fetched"
+            ),
         )
     waiting = {key: [", ".join(each.waiting)] for key, each in reports.items() if each.waiting}
     for keys, nodes in _nodes_by_text(waiting).items():
@@ -95,7 +101,7 @@ def unanswered_nodes_problem(nodes: list[int]) -> Iterator[ConfigFinding]:
             kind="unknown",
             nodes=nodes,
             problem=f"no report on the configuration has come from {format_nodes(nodes)}",
-            next="ask again; if this stays, see the log for a file system that does not answer",
+            next="try again; if this persists, see the log for a file system that does not answer",
         )
 
 

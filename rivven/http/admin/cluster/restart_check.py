@@ -40,8 +40,10 @@ class RestartReason(BaseModel):
     unreachable: bool = Field(default=False, description="A provider merely does not answer.")
     may_lose: bool | None = Field(
         default=None,
-        description="Whether a restart may lose what only the running broker has. If false, a corrected"
-        " configuration mends it. Null if the node does not tell.",
+        description=(
+            "Whether a restart may lose what only the running broker has. If false, a corrected"
+            " configuration fixes it. Null if the node does not tell."
+        ),
     )
 
 

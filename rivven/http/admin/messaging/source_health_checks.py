@@ -14,7 +14,8 @@ SOURCE_TABLES_STOPPED: Final = FindingCode(
     "SOURCE_TABLES_STOPPED",
     Severity.WARNING,
     "source",
-    "A PostgreSQL source has stopped some of its tables, whose topics get no changes. The others go on.",
+    "A PostgreSQL source has stopped capturing some of its tables, so their topics get no changes. It still"
+    " captures the other tables.",
     "`rivven source list` and the runner's log say what each table needs; or add it to `exclude_tables`",
 )
 

@@ -184,7 +184,7 @@ async def test_unexpected_error_does_not_stop_jwks_refreshing(
 ) -> None:
     world.provider.error = RuntimeError("surprise")
     await world.time.pass_(SOURCE.refresh_s)
-    assert "in a way nobody thought of" in caplog.text
+    assert "failed unexpectedly" in caplog.text
     assert world.provider.seen[-1] == (NAME, False)
     assert world.knows("old")
     waiting = world.login("new")

@@ -199,7 +199,7 @@ async def test_unusable_issuers_file_keeps_the_previous_issuers(
         path.unlink()
     else:
         path.write_text(text)
-    await until(lambda: "not taken over" in caplog.text, 5)
+    await until(lambda: "not reloaded" in caplog.text, 5)
     assert world.oidc.issuers.names() == [ONE]
     await world.tasks.cancel_all()
 
@@ -367,7 +367,7 @@ async def test_kubernetes_issuer_is_followed_while_the_issuers_file_is_unusable(
     write(path, ONE)
     async with in_kubernetes(cluster.section(), issuers_file=str(path)) as world:
         path.write_text("issuers: [")
-        await until(lambda: "not taken over" in caplog.text, 30)
+        await until(lambda: "not reloaded" in caplog.text, 30)
         await change_issuer(world, cluster, RENAMED)
         write(path, TWO)
         await until(lambda: world.oidc.issuers.names() == [TWO, RENAMED, CLUSTER], 30)

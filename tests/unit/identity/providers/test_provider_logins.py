@@ -265,7 +265,7 @@ async def test_token_that_0_7_0_stored_with_its_makers_login_outlives_the_maker(
     await logins.look_up("ann")
     assert store.accepted(of_service.text).principal.name == "alice"
     assert "refuses the user" in store.refused(own.text)
-    assert "another one now" in store.refused(of_other_provider.text)
+    assert "its prefix has changed" in store.refused(of_other_provider.text)
 
 
 async def test_doubts_are_bounded_and_say_which_names_were_not_looked_up():

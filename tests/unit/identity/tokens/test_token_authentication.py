@@ -163,7 +163,7 @@ def test_token_session_ends_when_the_token_or_its_owner_is_no_longer_valid(store
     store.change(new, revoked_at_ms=NOW)
     assert problem() == "the API token is revoked"
     store.tokens.clear()
-    assert problem() == "the API token is no more"
+    assert problem() == "the API token no longer exists"
 
 
 CAROL = Principal("User", "idp-carol")
@@ -284,5 +284,5 @@ def test_token_of_a_deleted_namespace_is_refused(store: Store) -> None:
     )
     new = store.make(owner=CAROL, local_owner=False)
     assert authentication.verify(new.text, host="10.1.2.3", now_ms=NOW).reason.endswith(
-        "its namespace is gone"
+        "its namespace no longer exists"
     )

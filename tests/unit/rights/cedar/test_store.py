@@ -1,4 +1,4 @@
-"""Changed policies come into force, or those from before stay and everybody is told."""
+"""Changed policies come into force, or the previous ones stay and everybody is told."""
 
 from __future__ import annotations
 
@@ -95,7 +95,7 @@ async def test_refused_policy_change_keeps_the_previous_policies(
     assert ids(policies) == ["one"]
     assert (policies.version, told.failed, len(told.loaded)) == (1, 1, 1)
     assert "a.cedar:1" in caplog.text
-    assert "those from before stay in force" in caplog.text
+    assert "the previous ones stay in force" in caplog.text
     write(tmp_path, PERMIT.format("two"))
     await policies.poll_once()
     assert ids(policies) == ["two"]

@@ -96,7 +96,7 @@ async def test_cluster_status_reports_clock_skew_a_secret_rotation_and_an_availa
     world.members[2] = QuorumMember(3, True, 10, 0, ("a", "b"), -90_000)
     assert [problem for problem, _ in advice(await world.status())] == [
         "the clock of node 3 is 1m30s behind the majority's",
-        "all nodes know a newer level",
+        "all nodes support a newer cluster level than the active one",
         "the nodes have different secrets",
     ]
     [upgrade] = [row.handler for row in cluster.routes(world, world) if row.path.endswith("upgrade")]
@@ -114,7 +114,7 @@ def test_cluster_status_names_which_of_two_disagreeing_nodes_had_the_clock_jump(
         {"id": 1, "version": "1", "clock_offset_ms": 0, "clock": clock},
         {"id": 2, "version": "1", "clock_offset_ms": -3_600_000},
     ]
-    assert [named in each.text for each in clock_findings(nodes, 1) if "NTP" in each.remedy] == [True]
+    assert [named in each.text for each in clock_findings(nodes, 1) if "all clocks" in each.remedy] == [True]
 
 
 async def test_cluster_status_names_a_full_disk_before_its_consequences():
