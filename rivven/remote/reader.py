@@ -23,7 +23,7 @@ from rivven.log.context import BatchOpener
 from rivven.log.encryption.frame_search import read_frames
 from rivven.log.encryption.sealing import FrameRefused, KeyUnavailable, Seal
 from rivven.log.files import Buffer
-from rivven.log.reader import LOOP_BYTES_MAX, THREAD_FRAMES_MAX
+from rivven.log.reader import LOOP_BYTES_MAX, LOOP_FRAMES_MAX
 from rivven.log.segment_scan import BatchDamaged
 from rivven.records.batch import BatchHeader, iterate_batches
 from rivven.records.decode_errors import RecordsUnreadable
@@ -149,7 +149,7 @@ class RemoteReader:
                     end_position,
                     request,
                     len(data),
-                    THREAD_FRAMES_MAX,
+                    LOOP_FRAMES_MAX,
                     seal,
                     passed_max=len(data),
                 )

@@ -9,7 +9,14 @@ Terms
 - A frame's offsets and length are *clear*, that is readable without the key, but only decrypting it proves
   that nobody has changed them.
 - A `Seal` is the segment's header with its cipher.
-- A *chunk* is what one call of `read` returns, and `at` counts in it.
+- The *window* holds the bytes that were read and not used yet. It begins at a frame.
+
+Why each byte is read about once
+--------------------------------
+A call may decrypt only so many frames, and the next call reads again what this one has left. Frames have any
+size, so the window reads ahead only as far as the remaining frames would reach if all were the smallest
+possible. Whatever it holds can therefore be used, except for a part of its last frame. To save system calls
+for large frames, it may also read ahead by half of what the call has taken, which bounds the loss.
 """
 
 from __future__ import annotations
@@ -18,7 +25,6 @@ from struct import Struct
 
 from rivven.log.batch_search import (
     JOINED_BYTES_MAX,
-    READ_BYTES_MIN,
     IndexWrong,
     ReadChunk,
     ReadRequest,
@@ -27,6 +33,7 @@ from rivven.log.batch_search import (
 )
 from rivven.log.encryption.sealing import (
     FORMAT_VERSION,
+    FRAME_BYTES_MIN,
     FRAME_CLEAR_BYTES,
     FRAME_MAGIC,
     FRAME_OVERHEAD_BYTES,
@@ -39,17 +46,68 @@ from rivven.log.files import Buffer
 from rivven.log.segment_scan import BatchDamaged
 
 CHUNK_BYTES_MAX = 4 << 20
-"""Bytes decrypted at once. Stored and plain bytes are both in memory, but only plain ones are budgeted."""
+"""The most bytes that one call returns, unless its first batch is larger."""
+SKIP_READ_BYTES = 4096
+"""How far the search for an offset reads ahead. By default, an index has an entry for so many bytes."""
 
 _clear = Struct(">5s3xI4xqi11xi")
 """The unencrypted fields of a frame that a search needs: magic and version, frame length, base offset, batch
 length, and last offset delta.
 """
+_prefix = Struct(">16x17s4s40s12s")
+"""A frame up to its ciphertext: the batch header before its CRC, that field, the header's rest, the nonce."""
+_associated = Struct(">37sQ17s4s40s")
+"""A frame's associated data: the segment's binding, the position, and the three parts of the batch header."""
 _BEGINNING = FRAME_MAGIC + bytes((FORMAT_VERSION,))
-_LENGTH_AFTER = 12
+_UNCOUNTED_BYTES = 12 + FRAME_OVERHEAD_BYTES
+"""The bytes of a frame that its batch's length field does not count."""
 
-_Frames = list[tuple[int, memoryview]]
-"""Encrypted frames, each with its position in the segment's file."""
+
+class _Window:
+    """The bytes of a segment from `position` on that have been read."""
+
+    __slots__ = ("_end", "_limit", "_read", "data", "position")
+
+    def __init__(self, read: ReadChunk, position: int, end: int, limit: int) -> None:
+        self._read = read
+        self._end = end
+        self._limit = limit
+        self.position = position
+        self.data = memoryview(b"")
+
+    @property
+    def at_end(self) -> bool:
+        return self.position + FRAME_CLEAR_BYTES > self._end
+
+    def fill(self, size: int, ahead: int) -> bool:
+        """Makes `data` hold `size` bytes. If that takes a read, it also reads up to `ahead` further bytes.
+
+        Returns False if the read would block, or if the limit or the file is too small.
+        """
+        held = len(self.data)
+        if held >= size:
+            return True
+        if size > self._limit:
+            return False
+        wanted = max(size, min(size + ahead, self._end - self.position, self._limit))
+        # Reading a small part again costs less than joining it with the new bytes.
+        kept = held if 16 * held > wanted else 0
+        more = self._read(wanted - kept, self.position + kept)
+        if more is None:
+            return False
+        self.data = memoryview(b"".join((self.data, more)) if kept else more)
+        return len(self.data) >= size
+
+    def advance(self, size: int) -> None:
+        self.data = self.data[size:]
+        self.position += size
+
+    def first_frame(self) -> tuple[int, int, int]:
+        """Returns the first frame's (base offset, last offset, size in bytes). Raises BatchDamaged."""
+        beginning, size, base, length, delta = _clear.unpack_from(self.data)
+        if beginning != _BEGINNING or size != length + _UNCOUNTED_BYTES or size < FRAME_BYTES_MIN:
+            raise BatchDamaged(self.position, "no frame of an encrypted batch begins at this position")
+        return base, base + delta, size
 
 
 def read_frames(
@@ -74,91 +132,123 @@ def read_frames(
     None if a read would block, or more than `passed_max` frames must be skipped. Raises BatchDamaged for a
     missing frame or one that fails to decrypt, and IndexWrong.
     """
+    window = _Window(read, position, end, limit)
+    ahead = min(request.max_bytes + FRAME_OVERHEAD_BYTES, (frames_max - 1) * FRAME_BYTES_MIN)
     passed = 0
-    chunk_bytes = min(max(request.max_bytes, READ_BYTES_MIN), CHUNK_BYTES_MAX) + FRAME_OVERHEAD_BYTES
-    while position + FRAME_CLEAR_BYTES <= end:
-        # `position` is where the chunk lies in the file, and `at` where a frame lies in the chunk.
-        chunk = read(min(chunk_bytes, end - position, limit), position)
-        if chunk is None or len(chunk) < FRAME_CLEAR_BYTES:
+    while not window.at_end:
+        if not window.fill(FRAME_CLEAR_BYTES, ahead):
             return None
-        if indexed >= 0:
-            _check_indexed(chunk, indexed)
-            indexed = -1
-        at = 0
-        while at + FRAME_CLEAR_BYTES <= len(chunk):
-            _, last, size = _frame_at(chunk, at, position)
-            wanted = last >= request.offset
-            if wanted and size - FRAME_OVERHEAD_BYTES > request.max_bytes and not request.at_least_one:
-                return SegmentRead(request.empty_result, position + at)
-            # The chunk ends inside this frame, so read the whole frame as the new chunk.
-            if at + size > len(chunk):
-                whole = read(size, position + at) if size <= limit else None
-                if whole is None or len(whole) < size:
-                    return None
-                chunk = whole
-                position += at
-                at = 0
-            if wanted:
-                return _collect_frames(memoryview(chunk), at, position, request, frames_max, seal)
-            if passed == passed_max:
-                return None
-            # Decrypting proves the offsets by which the frame is skipped.
-            decrypt_frame_at(seal, position + at, memoryview(chunk)[at : at + size])
-            passed += 1
-            at += size
-        position += at
+        if indexed >= 0 and not passed:
+            _check_indexed(window, indexed)
+        _, last, size = window.first_frame()
+        if last >= request.offset:
+            return _collect_frames(window, request, min(limit, CHUNK_BYTES_MAX), frames_max, seal)
+        if passed == passed_max or not window.fill(size, SKIP_READ_BYTES):
+            return None
+        # Decrypting proves the offsets by which the frame is skipped.
+        decrypt_frame_at(seal, window.position, window.data[:size])
+        window.advance(size)
+        passed += 1
     return SegmentRead(None, end)
 
 
-def _frame_at(chunk: Buffer, at: int, chunk_position: int) -> tuple[int, int, int]:
-    """Returns the frame's (base offset, last offset, size in bytes). Raises BatchDamaged."""
-    beginning, size, base, length, delta = _clear.unpack_from(chunk, at)
-    if beginning != _BEGINNING or size != length + _LENGTH_AFTER + FRAME_OVERHEAD_BYTES:
-        raise BatchDamaged(chunk_position + at, "no frame of an encrypted batch begins at this position")
-    return base, base + delta, size
-
-
-def _check_indexed(chunk: Buffer, last_offset: int) -> None:
+def _check_indexed(window: _Window, last_offset: int) -> None:
     try:
-        if _frame_at(chunk, 0, 0)[1] != last_offset:
+        if window.first_frame()[1] != last_offset:
             raise IndexWrong
     except BatchDamaged:
         raise IndexWrong from None
 
 
 def _collect_frames(
-    chunk: memoryview, at: int, chunk_position: int, request: ReadRequest, frames_max: int, seal: Seal
-) -> SegmentRead:
-    """Take as many frames as fit, beginning with the whole frame at position `at` in the chunk."""
-    frames: _Frames = []
-    base, last, size = _frame_at(chunk, at, chunk_position)
-    if last >= request.upper_bound:
-        return SegmentRead(request.empty_result, chunk_position + at)
-    first_offset = base
-    total = next_offset = 0
-    while True:
-        frames.append((chunk_position + at, chunk[at : at + size]))
-        total += size - FRAME_OVERHEAD_BYTES
-        next_offset = last + 1
-        at += size
-        if at + FRAME_CLEAR_BYTES > len(chunk) or len(frames) >= frames_max:
+    window: _Window, request: ReadRequest, bytes_max: int, frames_max: int, seal: Seal
+) -> SegmentRead | None:
+    """Takes as many frames as fit, from the window's first. Returns None if that one cannot be read now."""
+    first_offset, last, size = window.first_frame()
+    next_size = size - FRAME_OVERHEAD_BYTES
+    if last >= request.upper_bound or (next_size > request.max_bytes and not request.at_least_one):
+        return SegmentRead(request.empty_result, window.position)
+    batches = _Batches(max(next_size, min(request.max_bytes, bytes_max)), frames_max, request.upper_bound)
+    while window.fill(size, batches.read_ahead(size)):
+        batches.decrypt_whole_frames(window, seal)
+        next_size = 0
+        # Beyond half of the frames, the reads would become too small to be worth a system call.
+        if 2 * batches.frames_left < frames_max or window.at_end or not window.fill(FRAME_CLEAR_BYTES, 0):
             break
-        base, last, size = _frame_at(chunk, at, chunk_position)
-        if at + size > len(chunk) or last >= request.upper_bound:
+        _, last, size = window.first_frame()
+        next_size = size - FRAME_OVERHEAD_BYTES
+        if last >= request.upper_bound or next_size > batches.bytes_left:
             break
-        if total + size - FRAME_OVERHEAD_BYTES > request.max_bytes:
-            break
-    return SegmentRead(
-        ReadResult(_decrypt_frames(frames, total, seal), total, first_offset, next_offset),
-        chunk_position + at,
-    )
+    if not batches.size:
+        return None
+    result = ReadResult(batches.buffers, batches.size, first_offset, batches.next_offset, next_size)
+    return SegmentRead(result, window.position)
 
 
-def _decrypt_frames(frames: _Frames, total: int, seal: Seal) -> list[Buffer]:
-    buffers: list[Buffer] = []
-    for position, frame in frames:
-        buffers += decrypt_frame_at(seal, position, frame)
-    return [b"".join(buffers)] if total < JOINED_BYTES_MAX * len(frames) else buffers
+class _Batches:
+    """The decrypted batches of one read, and the room that is left for more."""
+
+    __slots__ = ("_upper_bound", "buffers", "bytes_left", "frames_left", "next_offset", "size")
+
+    def __init__(self, bytes_max: int, frames_max: int, upper_bound: int) -> None:
+        self.bytes_left = bytes_max
+        self.frames_left = frames_max
+        self._upper_bound = upper_bound
+        self.buffers: list[Buffer] = []
+        self.size = 0
+        self.next_offset = 0
+
+    def read_ahead(self, frame_bytes: int) -> int:
+        """How many bytes to read beyond the next frame, which has this size."""
+        by_frames = max((self.frames_left - 1) * FRAME_BYTES_MIN, self.size // 2)
+        usable = min(by_frames, self.bytes_left - frame_bytes + FRAME_OVERHEAD_BYTES)
+        # If the frames have one size, the read ends with a frame's clear bytes, and nothing must be joined.
+        return usable - usable % frame_bytes + FRAME_CLEAR_BYTES
+
+    def decrypt_whole_frames(self, window: _Window, seal: Seal) -> None:
+        """Takes the window's frames, up to the first that is incomplete, invalid or beyond a limit.
+
+        This is `first_frame` and `open_frame` in one loop, because their calls would cost more than
+        decrypting a small batch. Raises BatchDamaged.
+        """
+        data, position, available = window.data, window.position, len(window.data)
+        binding, decrypt = seal.header.binding, seal.sealer.open
+        read_clear, read_prefix, associated = _clear.unpack_from, _prefix.unpack_from, _associated.pack
+        bytes_left, frames_left, bound = self.bytes_left, self.frames_left, self._upper_bound
+        prefix_bytes = _prefix.size
+        small: list[bytes] = []
+        at = 0
+        while frames_left and at + FRAME_BYTES_MIN <= available:
+            beginning, size, base, length, delta = read_clear(data, at)
+            if beginning != _BEGINNING or size != length + _UNCOUNTED_BYTES or size < FRAME_BYTES_MIN:
+                break
+            end, batch_bytes, next_offset = at + size, size - FRAME_OVERHEAD_BYTES, base + delta + 1
+            if end > available or batch_bytes > bytes_left or next_offset > bound:
+                break
+            before, crc_field, after, nonce = read_prefix(data, at)
+            try:
+                plain = decrypt(
+                    nonce,
+                    data[at + prefix_bytes : end],
+                    associated(binding, position + at, before, crc_field, after),
+                )
+            except FrameRefused:
+                raise _damage(position + at, data[at:end]) from None
+            # The plaintext is the batch's CRC and its records.
+            if size < JOINED_BYTES_MAX:
+                small += before, plain[:4], after, plain[4:]
+            else:
+                self.buffers += b"".join((*small, before, plain[:4], after)), memoryview(plain)[4:]
+                small.clear()
+            self.next_offset = next_offset
+            bytes_left -= batch_bytes
+            frames_left -= 1
+            at = end
+        if small:
+            self.buffers.append(b"".join(small))
+        self.size += self.bytes_left - bytes_left
+        self.bytes_left, self.frames_left = bytes_left, frames_left
+        window.advance(at)
 
 
 def decrypt_frame_at(seal: Seal, position: int, frame: memoryview) -> list[Buffer]:
@@ -166,6 +256,10 @@ def decrypt_frame_at(seal: Seal, position: int, frame: memoryview) -> list[Buffe
     try:
         return open_frame(seal.sealer, seal.header, position, frame)
     except FrameRefused:
-        # The CRC is checked only after a failure, because a valid authentication tag proves more.
-        reason = "a frame does not open with its key" if frame_intact(frame) else "CRC-32C does not match"
-        raise BatchDamaged(position, reason) from None
+        raise _damage(position, frame) from None
+
+
+def _damage(position: int, frame: memoryview) -> BatchDamaged:
+    """The CRC is checked only after a failure, because a valid authentication tag proves more."""
+    reason = "a frame does not open with its key" if frame_intact(frame) else "CRC-32C does not match"
+    return BatchDamaged(position, reason)

@@ -83,6 +83,8 @@ _NONCE_AT = _FRAME_HEADER_BYTES + HEADER_BYTES
 _SEALED_AT = _NONCE_AT + NONCE_BYTES
 FRAME_CLEAR_BYTES = _NONCE_AT
 """The unencrypted bytes at the start of a frame: the frame header and the batch header."""
+FRAME_BYTES_MIN = HEADER_BYTES + FRAME_OVERHEAD_BYTES
+"""The frame of a batch without records."""
 
 
 class KeyUnavailable(StorageFailed):

@@ -229,3 +229,46 @@ def test_encrypted_read_authenticates_the_frames_that_it_skips() -> None:
 def test_encrypted_read_gives_up_when_it_would_skip_more_frames_than_allowed() -> None:
     assert find(6, 1, passed_max=2) is None
     assert batches(find(6, 1, passed_max=3)) == BATCHES[3]
+
+
+@pytest.mark.parametrize("max_bytes", [2000, 1 << 20])
+@pytest.mark.parametrize(
+    "sizes",
+    [[200] * 900, [16_000] * 30, [600_000] * 3, [100, 40_000] * 9, ([70_000] + [1] * 600) * 2],
+    ids=["small", "usual", "large", "alternating", "large-then-tiny"],
+)
+def test_encrypted_backlog_is_read_about_once(sizes, max_bytes):
+    content, expected = bytearray(SEAL.header.encode()), bytearray()
+    for offset, size in enumerate(sizes):
+        batch = batch_of(bytes(size))
+        patch_offset_and_epoch(batch, offset, 0)
+        expected += batch
+        content += seal_batch(SEAL.sealer, SEAL.header, len(content), batch)
+    reads = []
+
+    def read(size, at):
+        reads.append(size)
+        return memoryview(content)[at : at + size]
+
+    delivered, offset, position = bytearray(), 0, START
+    while offset < len(sizes):
+        wanted = ReadRequest(offset, max_bytes, len(sizes), True)
+        found = read_frames(read, position, len(content), wanted, 1 << 20, 512, SEAL, passed_max=0)
+        delivered += batches(found)
+        offset, position = found.result.next_offset, found.position
+    assert delivered == expected
+    assert sum(reads) < 1.2 * len(content)
+
+
+def test_encrypted_read_returns_what_it_has_when_the_rest_is_not_in_the_page_cache():
+    cached = memoryview(CONTENT)[: START + sum(SIZES[:2]) + 1000]
+
+    def read(size, at):
+        return cached[at : at + size] or None
+
+    found = read_frames(
+        read, START, len(CONTENT), ReadRequest(0, 1 << 20, 10, True), 1 << 20, 99, SEAL, passed_max=0
+    )
+    assert batches(found) == b"".join(BATCHES[:2])
+    rest = ReadRequest(4, 1 << 20, 10, True)
+    assert read_frames(read, found.position, len(CONTENT), rest, 1 << 20, 99, SEAL, passed_max=0) is None
