@@ -333,6 +333,8 @@ def all_jobs() -> list[Job]:
         selected = "-m", "not nightly", "tests/conformance", f"--part={part}/{NAMESPACE_PARTS}"
         command = pytest(*selected, settings="RIVVEN_TEST_NAMESPACE=1")
         jobs.append(Job(f"namespace-conformance-{part}", command, areas_of(f"api protocol rights {GROUPS}")))
+    endurance = f"{PYTHON} -m benches endurance"
+    jobs.append(Job("endurance", endurance, areas_of(f"{LOG} {CLUSTER} server"), seconds=2000))
     for version in SUPPORTED:
         if version != sys.version_info[:2]:
             name = "%d.%d" % version

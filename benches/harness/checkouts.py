@@ -38,6 +38,11 @@ class Candidate:
         variables["PYTHONDONTWRITEBYTECODE"] = ""
         return write_program(directory / "program", self.checkout, self.python, self.entry, **variables)
 
+    def compile(self) -> None:
+        """Build this code's own C module. The one that a checkout has may be from other source."""
+        if not compile_native(str(self.checkout / SOURCE), str(self.checkout / COMPILED)):
+            raise RuntimeError(f"{self.checkout / SOURCE} could not be compiled")
+
     def install(self, nodes: list[ShippedBroker]) -> None:
         """Let the nodes run this code. The first is the founder."""
         founder = nodes[0]

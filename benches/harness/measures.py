@@ -187,9 +187,10 @@ def processor_seconds(pid: int) -> float:
 def family(pid: int) -> list[int]:
     """A process and all that descend from it."""
     children: list[str] = []
-    for path in Path(f"/proc/{pid}/task").glob("*/children"):
-        with contextlib.suppress(FileNotFoundError, ProcessLookupError):  # The thread has ended.
-            children += path.read_text().split()
+    with contextlib.suppress(FileNotFoundError, ProcessLookupError):  # The process has ended.
+        for task in Path(f"/proc/{pid}/task").iterdir():
+            with contextlib.suppress(FileNotFoundError, ProcessLookupError):  # The thread has ended.
+                children += (task / "children").read_text().split()
     return [pid, *(each for child in children for each in family(int(child)))]
 
 
@@ -239,6 +240,24 @@ def resident_megabytes(pid: int) -> float:
         status = Path(f"/proc/{each}/status").read_text()
         match = re.search(r"VmRSS:\s+(\d+) kB", status)
         total += int(match.group(1)) / 1024 if match else 0.0
+    return total
+
+
+def anonymous_megabytes(pid: int) -> float:
+    """Resident memory of a process and its descendants, without the pages of files."""
+    return _family_sum(pid, "status", r"Rss(?:Anon|Shmem):\s+(\d+) kB") / 1024
+
+
+def bytes_read(pid: int) -> int:
+    """What a process and its descendants have read, from the page cache too."""
+    return _family_sum(pid, "io", r"rchar: (\d+)")
+
+
+def _family_sum(pid: int, file: str, pattern: str) -> int:
+    total = 0
+    for each in family(pid):
+        with contextlib.suppress(FileNotFoundError, ProcessLookupError):
+            total += sum(map(int, re.findall(pattern, Path(f"/proc/{each}/{file}").read_text())))
     return total
 
 

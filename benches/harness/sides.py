@@ -60,6 +60,8 @@ class Side:
     """Of each node that can have a write-ahead log, the file that it makes last."""
     metrics: tuple[Callable[[], str], ...] = ()
     """Each reads the metrics of one node of Rivven."""
+    processes: int = 1
+    """Of each node. `listeners` then has a connection to each process."""
 
     def request_paths(self) -> Counter[tuple[str, str]]:
         """The requests of all nodes so far, by API and path. Kafka counts none."""
@@ -82,7 +84,8 @@ class Side:
         """A new topic with a replica on every node. The nodes lead its partitions in turn."""
         name, size, asked = f"load-{uuid.uuid4().hex[:8]}", len(self.pids), m.CreateTopicsRequest
         config = {"min.insync.replicas": str(min(2, size)), **config}
-        replicas = [[(index + step) % size + 1 for step in range(size)] for index in range(partitions)]
+        ids = [1000 * process + node + 1 for process in range(self.processes) for node in range(size)]
+        replicas = [[ids[(index + step) % len(ids)] for step in range(size)] for index in range(partitions)]
         topic = asked.CreatableTopic(
             name=name,
             num_partitions=-1,
@@ -100,7 +103,7 @@ class Side:
             )
             assert not made.error_code, made
             for place, node in enumerate(nodes[:partitions]):
-                until(functools.partial(_leads, node, name, range(place, partitions, size)))
+                until(functools.partial(_leads, node, name, range(place, partitions, len(ids))))
             until(lambda: all(len(node.describe_topic(name).partitions) == partitions for node in nodes))
         try:
             yield name
@@ -163,6 +166,10 @@ def kafka_classpath() -> str:
         return Path(listing.name).read_text().strip()
 
 
+def kafka_name() -> str:
+    return "Kafka " + re.findall(r"kafka-clients-([\d.]+)\.jar", kafka_classpath())[0]
+
+
 def apache_kafka(directory: Path, pki: Pki, size: int = 1) -> ApacheKafka:
     classpath = kafka_classpath()
     return ApacheKafka(
@@ -200,5 +207,6 @@ def kafka_side(directory: Path, size: int = 1) -> Iterator[Side]:
                 .entries[0]
                 .error_code
             )
-        name = "Kafka " + re.findall(r"kafka-clients-([\d.]+)\.jar", kafka_classpath())[0]
-        yield Side(name, [process.pid for process in kafka.processes.values()], listeners, data=directory)
+        yield Side(
+            kafka_name(), [process.pid for process in kafka.processes.values()], listeners, data=directory
+        )
