@@ -296,7 +296,7 @@ class Administration:
 
         certificates = self._services.client_certificates
         assert certificates is not None, "this listener asks for them"
-        server.set_certificate_verifier(check_chain, certificates.revocation_check, audit_refusal)
+        server.set_certificate_verifier(check_chain, certificates.revoked, audit_refusal)
         tls.trust_changed.append(lambda _why: server.recheck())
 
     def _build_api(self, services: AdminServices) -> AsgiApplication:

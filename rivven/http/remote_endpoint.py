@@ -10,6 +10,7 @@ from collections.abc import Callable, MutableMapping, Sequence
 from dataclasses import dataclass, field
 from typing import Any
 
+from rivven.identity.authenticator import Credential
 from rivven.types import Principal
 
 Judge = Callable[[Sequence[bytes]], Callable[[], str | None]]
@@ -17,6 +18,9 @@ Judge = Callable[[Sequence[bytes]], Callable[[], str | None]]
 
 The check returns why the chain is no longer trusted, or None.
 """
+
+RevocationCheck = Callable[[Credential], str | None]
+"""Returns why a certificate is revoked, or None."""
 
 SCOPE_KEY = "rivven.peer"
 
@@ -42,6 +46,8 @@ class HttpPeer:
     listener: str = ADMIN_LISTENER
     carries_records: bool = False
     """Whether it has asked for a route of `features.rest`. Such peers leave room for administrators."""
+    certificate_credential: Credential | None = field(default=None, repr=False)
+    """`certificate` in the form that revocations are matched against."""
 
 
 def peer_in(scope: MutableMapping[str, Any]) -> HttpPeer:

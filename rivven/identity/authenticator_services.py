@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Awaitable, Callable
 from typing import Protocol, TypeVar
 
-from rivven.identity.authenticator import Authenticated, Rejected
+from rivven.identity.authenticator import Authenticated, Credential, Rejected
 from rivven.identity.bearer import BearerAuthentication
 from rivven.identity.certificates import CertificateAuthentication
 from rivven.identity.decoy_credentials import Decoys, VerifierShape, shown_name
@@ -74,6 +74,10 @@ class AuthenticationServices:
         tenant.
         """
         return Rejected("there is no such tenant") if identity.principal.realm else identity
+
+    def revoked_in(self, realm: str, certificate: Credential) -> str | None:
+        """Why a client certificate is revoked in a tenant or namespace, or None."""
+        return "there is no such tenant"
 
     @property
     def realm(self) -> str:

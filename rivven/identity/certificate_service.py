@@ -6,9 +6,8 @@ Built only when some listener asks for certificates.
 from __future__ import annotations
 
 import logging
-from collections.abc import Callable, Iterable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator
 from contextlib import suppress
-from functools import partial
 from itertools import islice
 from pathlib import Path
 
@@ -102,14 +101,6 @@ class ClientCertificates:
     def revoked(self, credential: Credential) -> str | None:
         """Why a certificate, and anything created with it, is revoked; None if it is not."""
         return self._denied.reason(credential) or self._metadata.image.of(Revocations).reason(credential)
-
-    def revocation_check(self, chain: Sequence[bytes]) -> Callable[[], str | None]:
-        """Returns a function that says why a connection's certificate is revoked by now, or None."""
-        try:
-            return partial(self.revoked, read_certificate(chain[0]).credential)
-        except MalformedCertificate as error:
-            reason = str(error)
-            return lambda: reason
 
     def authorities(self) -> list[ClientCertificate]:
         """The certificates of the authorities that some listener trusts."""

@@ -52,10 +52,22 @@ class ClientCertificate(Struct, frozen=True):
 
 def read_certificate(der: bytes) -> ClientCertificate:
     """Parse a client certificate (DER) into a `ClientCertificate`. Raises MalformedCertificate."""
+    return _parse(der, with_alternative_names=True)
+
+
+def read_credential(der: bytes) -> Credential:
+    """Parse only what revocations are matched against. Raises MalformedCertificate.
+
+    It skips the extensions, because OpenSSL accepts some that `cryptography` cannot read.
+    """
+    return _parse(der, with_alternative_names=False).credential
+
+
+def _parse(der: bytes, *, with_alternative_names: bool) -> ClientCertificate:
     try:
         parsed = x509.load_der_x509_certificate(der)
         subject = parsed.subject
-        dns_names, uris = _alternative_names(parsed)
+        dns_names, uris = _alternative_names(parsed) if with_alternative_names else ((), ())
         return ClientCertificate(
             CertificateNames(
                 distinguished_name(subject),

@@ -25,7 +25,7 @@ from rivven.cluster.metadata.users import DynamicUsers
 from rivven.errors import ErrorCode
 from rivven.features.tenants.exchanged_tokens import tenant_claimed_by
 from rivven.identity.authentication_setup import Authentication
-from rivven.identity.authenticator import Authenticated, Deferred, Rejected, Step
+from rivven.identity.authenticator import Authenticated, Credential, Deferred, Rejected, Step
 from rivven.identity.authenticator_services import AuthenticationServices, Result
 from rivven.identity.bearer import OWN_PREFIX, BearerAuthentication
 from rivven.identity.certificates import CertificateAuthentication
@@ -226,6 +226,13 @@ class RealmLogins(AuthenticationServices):
 
     def admit(self, identity: Authenticated, host: str) -> Authenticated | Rejected:
         return self._choice.admit(identity, host)
+
+    def revoked_in(self, realm: str, certificate: Credential) -> str | None:
+        found = self._choice.known.live.of(realm)
+        if found is None:
+            return super().revoked_in(realm, certificate)
+        assert found.authentication.tokens is not None
+        return found.authentication.tokens.origins[certificate.kind](certificate)
 
     @property
     def realm(self) -> str:

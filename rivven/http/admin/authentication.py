@@ -86,6 +86,16 @@ def _credential_key(credential: Credential) -> tuple[str, str, str, int]:
     return credential.kind, credential.issuer, credential.id, credential.version
 
 
+def _admit_to_realm(login: AuthenticationServices, identity: Authenticated, peer: HttpPeer) -> Step:
+    """Applies a tenant's own limits. Only the login tells whose revocations count for the certificate."""
+    step = login.admit(identity, peer.host)
+    realm, certificate = identity.principal.realm, peer.certificate_credential
+    if isinstance(step, Rejected) or not realm or certificate is None:
+        return step
+    revoked = login.revoked_in(realm, certificate)
+    return step if revoked is None else Rejected(f"the client certificate is refused: {revoked}")
+
+
 class RequestAuthentication:
     """Authenticates HTTP requests on the event loop. A verifier is None if its method is not offered.
     `anonymous` admits callers without TLS as ``User:ANONYMOUS`` (``insecure: true`` only). With `logins`,
@@ -145,7 +155,7 @@ class RequestAuthentication:
         self, mechanism: str, step: Step, peer: HttpPeer, login: AuthenticationServices | None
     ) -> Authenticated:
         if login is not None and isinstance(step, Authenticated):
-            step = login.admit(step, peer.host)
+            step = _admit_to_realm(login, step, peer)
         distrusted = peer.still_trusted()
         if distrusted is not None:
             step = Rejected(f"the client certificate is refused: {distrusted}")

@@ -25,11 +25,13 @@ from rivven.http.base_listener import (
     first_connection,
 )
 from rivven.http.public_urls import PublicUrl, apply_public_urls
-from rivven.http.remote_endpoint import ADMIN_LISTENER, SCOPE_KEY, HttpPeer, Judge
+from rivven.http.remote_endpoint import ADMIN_LISTENER, SCOPE_KEY, HttpPeer, Judge, RevocationCheck
+from rivven.identity.certificates import read_credential
 from rivven.identity.connection_admission import Admission, ConnectionFairShares, peer_of
 from rivven.rights.allowed_networks import AllowedNetworks
 from rivven.server.transport import CIPHERTEXT_BYTES, PlainTransport, TlsTransport, Transport
 from rivven.telemetry import get_logger
+from rivven.tls.certificate import MalformedCertificate
 from rivven.types import Principal
 
 if TYPE_CHECKING:
@@ -95,7 +97,7 @@ class AdminServer(HttpListener):
         self._building: asyncio.Task[AsgiApplication] | None = None
         self._make_early: Callable[[], Mapping[bytes, AsgiApplication]] = dict
         self._early: Mapping[bytes, AsgiApplication] = {}
-        self._judges: tuple[Judge, Judge] | None = None
+        self._judges: tuple[Judge, RevocationCheck] | None = None
         self._refused: Callable[[str, str], None] = lambda _host, _reason: None
         self._networks = AllowedNetworks(())
         self._proxies: HttpProxies | None = None
@@ -134,7 +136,7 @@ class AdminServer(HttpListener):
         self._public_urls = urls
 
     def set_certificate_verifier(
-        self, trust: Judge, revocation: Judge, refused: Callable[[str, str], None]
+        self, trust: Judge, revocation: RevocationCheck, refused: Callable[[str, str], None]
     ) -> None:
         """Check each client's chain at every login and `recheck`. `trust` is also asked when the client
         connects; `refused` is then called with the address and the reason."""
@@ -381,13 +383,19 @@ class AdminServer(HttpListener):
             return
         peer.certificate = chain[0] if chain else None
         if chain and self._judges is not None:
-            distrusted, revoked = (judge(chain) for judge in self._judges)
+            judge, revoked = self._judges
+            distrusted = judge(chain)
             problem = distrusted()
             if problem is not None:
                 self._refused(peer.host, problem)
                 return
+            try:
+                credential = peer.certificate_credential = read_credential(chain[0])
+            except MalformedCertificate as error:
+                self._refused(peer.host, str(error))
+                return
             # A revoked certificate may connect, so that its logins get a 401, also those by password.
-            peer.still_trusted = lambda: distrusted() or revoked()
+            peer.still_trusted = lambda: distrusted() or revoked(credential)
         is_proxy = self._is_proxy(peer.host)
         answer = partial(self._answer_proxy, connection) if is_proxy else self._answer
         keep_alive_s = PROXY_KEEP_ALIVE_SECONDS if is_proxy else KEEP_ALIVE_SECONDS

@@ -76,6 +76,8 @@ class Logins:
         listener = ListenerFacts(peer.listener, peer.tls, False, "", 0)
         session = Session(listener, peer.host, None, self._sessions, now_ms, client_software=CLIENT_ID)
         session.now_ms, session.still_trusted = steady_date, peer.still_trusted
+        if peer.certificate_credential != identity.credential:
+            session.certificate = peer.certificate_credential
         session.set_identity(replace(identity, expires_at_ms=end_ms), mechanism)
         if session.ended:
             self._sessions.remove(session)
