@@ -140,11 +140,13 @@ class RemoteStore:
         bucket: Bucket,
         faults: BucketFaults,
         clock: Clock,
-        permitted: Callable[[], bool] = lambda: True,
+        permitted: Callable[[], bool] = lambda: False,
         sizes: Sizes = Sizes(),  # noqa: B008 - it is immutable
         random_bytes: Callable[[int], bytes] = os.urandom,
     ) -> None:
-        """`permitted` says whether the server is known to honour conditional writes."""
+        """`permitted` says whether the server is known to honour conditional writes. Without it, the store
+        only reads.
+        """
         self.bucket = bucket
         self.faults = faults
         self.clock = clock

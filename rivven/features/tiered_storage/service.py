@@ -47,7 +47,7 @@ from rivven.remote.bucket import BucketError
 from rivven.remote.manifest_reader import Archive
 from rivven.remote.manifest_writer import Fenced
 from rivven.remote.remote_log import RemoteLog
-from rivven.remote.sealing import NoKeys, PieceKeys
+from rivven.remote.sealing import PieceKeys
 from rivven.remote.store import NotWritable, RemoteStore
 from rivven.workers.threads import run_on_worker
 
@@ -136,7 +136,8 @@ class Tiering:
         self._tasks = tasks
         self.led: dict[Partition, LedPart] = {}
         self.uploaded_bytes = 0
-        self.keys_of: Callable[[Partition], PieceKeys] = lambda _partition: NoKeys()
+        self.keys_of: Callable[[Partition], PieceKeys]
+        """Must be set before `start`. A default without keys would accept unsigned manifests."""
         self.flush_ms: int | None = None
         """With a backup: the interval at which partly filled pieces are uploaded."""
         self.awaits_check = False

@@ -89,7 +89,12 @@ class TieredWorld(World):
         replicas.has_bucket, replicas.backs_up = True, self.backup
         replicas.era_of = lambda topic_id: metadata.image.of(RemoteFolders).era(topic_id)
         process.store = RemoteStore(
-            process.way, Faults(process), process.clock, sizes=SIZES, random_bytes=self.random.randbytes
+            process.way,
+            Faults(process),
+            process.clock,
+            lambda: True,
+            sizes=SIZES,
+            random_bytes=self.random.randbytes,
         )
         process.store.cache = ReadCache(process.tasks, 100_000)
         process.tiering = Tiering(

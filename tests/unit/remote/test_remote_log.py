@@ -200,7 +200,7 @@ def test_restore_from_the_bucket_fences_the_old_cluster_whatever_its_epoch(t):
 def test_nothing_is_written_or_deleted_under_another_clusters_bucket_prefix(t, mark):
     t.bucket.objects = {"owner": mark}
     t.bucket.calls.clear()
-    store = RemoteStore(t.bucket, t.store.faults, t.clock)
+    store = RemoteStore(t.bucket, t.store.faults, t.clock, lambda: True)
     with pytest.raises(ForeignPrefix, match="nothing is written or deleted there"):
         t.run(store.claim("ours", 0))
     with pytest.raises(NotWritable):
@@ -461,3 +461,10 @@ def test_concurrent_bucket_calls_are_limited_across_partitions(t):
 
     t.run(take_all())
     assert all(remote.taken for remote in remotes)
+
+
+def test_store_without_a_probe_claims_no_prefix(t):
+    t.bucket.objects = {}
+    with pytest.raises(NotWritable):
+        t.run(RemoteStore(t.bucket, t.store.faults, t.clock).claim("ours", 0))
+    assert not t.bucket.objects

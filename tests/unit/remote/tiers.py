@@ -43,7 +43,7 @@ class Tiers:
         self.remote = self.lead()
 
     def new_store(self, cluster_id="ours", generation=0):
-        store = RemoteStore(self.bucket, BucketFaults(), self.clock, sizes=self.sizes)
+        store = RemoteStore(self.bucket, BucketFaults(), self.clock, lambda: True, sizes=self.sizes)
         self.run(store.claim(cluster_id, generation))
         return store
 
