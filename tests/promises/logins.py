@@ -21,7 +21,7 @@ PASSWORD = "Pass-word 42!"
 
 _PROVIDER = f"""
 from pathlib import Path
-from rivven.identity.password_provider import Identity, Refused
+from rivven.plugins import Authenticated, Identity, Principal, Refused
 
 class Staff:
     def look_up(self, name):
@@ -29,6 +29,13 @@ class Staff:
 
     def check_password(self, name, password):
         return self.look_up(name) if password == {PASSWORD!r} else Refused("wrong")
+
+class Badge:
+    def __init__(self, context, credentials, entropy):
+        pass
+
+    def step(self, token, now_ms):
+        return Authenticated(Principal("User", token.decode()))
 """
 
 _START = """
@@ -43,6 +50,7 @@ class Site:
     def __init__(self, directory: Path, issuer: ScriptedIssuer) -> None:
         self.directory = directory
         self.root, self.clients, self.partners = Authority(), Authority("clients"), Authority("partners")
+        self.without_crl = Authority("always trusted")
         self.ca = directory / "root.crt"
         self.ca.write_bytes(self.root.pem)
         self.always_denied = self.clients.issue("always-denied")
@@ -54,6 +62,7 @@ class Site:
         self.deny("# nobody")
         self.write_users("kept", "removed")
         entry_points = "[rivven.password_providers]\nstaff = staff:Staff\n"
+        entry_points += "[rivven.authenticators]\nBADGE = staff:Badge\n"
         self.staff = write_package(directory / "staff", "staff", _PROVIDER, entry_points)
         """The password provider knows a user for each file in this directory."""
         settings = {"connection.failed.authentication.delay.ms": 0}
@@ -65,7 +74,10 @@ class Site:
             path.replace(path.with_stem("leaf"))
 
     def trust(self, *authorities: Authority) -> None:
-        put(self.directory / "clients.crt", "".join(each.pem.decode() for each in authorities))
+        put(
+            self.directory / "clients.crt",
+            "".join(each.pem.decode() for each in (*authorities, self.without_crl)),
+        )
 
     def publish_crl(self, *revoked: Issued) -> None:
         self._revoked += revoked
@@ -76,8 +88,9 @@ class Site:
     def deny(self, entry: str) -> None:
         put(self.directory / "denied", f"{entry}\n")
 
-    def write_users(self, *names: str) -> None:
-        users = {name: {"password_hash": scram_hash(PASSWORD)} for name in names}
+    def write_users(self, *names: str, **passwords: str) -> None:
+        passwords |= dict.fromkeys(names, PASSWORD)
+        users = {name: {"password_hash": scram_hash(each)} for name, each in passwords.items()}
         (self.directory / "users.new").touch(0o600)
         put(self.directory / "users.yaml", json.dumps({"users": users}))
 
@@ -107,7 +120,12 @@ class Site:
         denied = f"sha256:{self.files(self.always_denied).fingerprint}"
         return {
             "listeners": [
-                {**local, "name": SASL, "protocol": "sasl_ssl", "sasl": [*SCRAM, "PLAIN", "OAUTHBEARER"]},
+                {
+                    **local,
+                    "name": SASL,
+                    "protocol": "sasl_ssl",
+                    "sasl": [*SCRAM, "PLAIN", "OAUTHBEARER", "BADGE"],
+                },
                 {**local, "name": MTLS, "protocol": "ssl", "tls": required},
                 {
                     **local,

@@ -3,9 +3,10 @@
 from contextlib import ExitStack, contextmanager
 from dataclasses import replace
 
-from tests.conformance.client import Client
+from tests.conformance.client import Client, fresh
 from tests.conformance.web import web_of
 from tests.shipped.broker import NO_RETENTION_CHECK, ShippedBroker
+from tests.shipped.connection import Account
 
 PLAIN = "sasl_plaintext"
 SETTINGS = NO_RETENTION_CHECK | {
@@ -53,6 +54,12 @@ class Caller:
         user = Caller(self.broker, account)
         self._stack.callback(user.close)
         return user
+
+    def allow_bridge(self, **terms):
+        """Consents to a bridge for all topics, and returns how that bridge connects."""
+        made = self.do("POST", "/v1/bridge-consents", {"name": fresh(), "topics": ["*"], **terms})
+        account = Account(f"rivven-token:{made['token_id']}", made["kafka_password"])
+        return self.broker.connection("sasl_ssl", account)
 
     def share(self, topic, importer):
         """Exports the topic, and returns the alias under which it is imported."""

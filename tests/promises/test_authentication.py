@@ -13,6 +13,7 @@ from dataclasses import replace
 from typing import Any
 
 import pytest
+from cryptography import x509
 
 from rivven.errors import ErrorCode
 from rivven.peers.certificates import node_name
@@ -198,9 +199,25 @@ def test_user_removed_from_a_group_loses_its_sessions_and_those_of_its_tokens(si
 
 def test_user_removed_from_the_users_file_loses_its_session(site, keep):
     kept, removed = (keep(site.client(Account(name, PASSWORD))) for name in ("kept", "removed"))
+    token = new_token(site.web.as_user(Account("removed", PASSWORD)))
     site.write_users("kept")
     assert removed.is_closed()
     assert bearer.works(kept)
+    site.write_users("kept", removed="a namesake's password")
+    site.broker.logs("user:removed is back")
+    assert_token_is_refused(site, token)
+
+
+def test_installed_mechanism_neither_takes_nor_keeps_a_local_name(site, admin, keep):
+    impostor, visitor = (keep(Client(site.connection(), login=False)) for _ in range(2))
+    for client in impostor, visitor:
+        assert not client.call(ApiKey.SASL_HANDSHAKE, 1, m.SaslHandshakeRequest(mechanism="BADGE")).error_code
+    with pytest.raises(Refused):
+        impostor.token(b"admin")
+    visitor.token(b"visitor")
+    assert bearer.works(visitor)
+    admin.create_user("visitor")
+    assert visitor.is_closed()
 
 
 def test_killed_session_is_disconnected(site, admin, keep):
@@ -254,6 +271,14 @@ def test_token_cannot_create_or_rotate_tokens(site):
     for path, body in (("", {"name": "child"}), (f"/{token['info']['id']}/rotate", {})):
         answer = site.web.with_token(token["token"]).post(f"/v1/tokens{path}", body)
         assert answer.json["error"] == ErrorCode.DELEGATION_TOKEN_REQUEST_NOT_ALLOWED.name
+
+
+def test_token_of_a_bridge_lists_no_tokens_and_is_refused_over_http(site, keep):
+    made = site.web.post("/v1/bridge-consents", {"name": "copy", "topics": ["*"]}).json
+    client = keep(site.client(Account(made["token_id"], made["token"]), "PLAIN"))
+    listing = client.call(ApiKey.DESCRIBE_DELEGATION_TOKEN, 3, m.DescribeDelegationTokenRequest(owners=None))
+    assert listing.error_code == ErrorCode.DELEGATION_TOKEN_REQUEST_NOT_ALLOWED
+    assert_refused_over_http(site, site.web.with_token(made["token"]))
 
 
 def test_token_is_refused_outside_its_address_ranges(site):
@@ -353,6 +378,17 @@ def test_revoked_certificate_loses_its_sessions_and_tokens(site, keep, how):
     assert_refused_over_http(site, web)
     assert_refused_over_http(site, with_password)
     assert_token_is_refused(site, token)
+
+
+def test_certificate_with_an_unreadable_extension_counts_beside_a_password_until_it_is_revoked(site):
+    odd = x509.UnrecognizedExtension(x509.ExtensionOID.ISSUER_ALTERNATIVE_NAME, b"not DER")
+    files = site.files(site.without_crl.issue(fresh(), extension=odd))
+    web = replace(site.web, certificate=files)
+    assert web.get(WHOAMI).status == 200
+    assert site.web.with_certificate(files).get(WHOAMI).status == 401
+    revocation = {"kind": "certificate-fingerprint", "value": files.fingerprint}
+    assert site.web.post("/v1/revocations", revocation).status == 201
+    assert_refused_over_http(site, web)
 
 
 def test_deny_list_keeps_its_configured_entries_and_survives_an_invalid_file(site, keep):

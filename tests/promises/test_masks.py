@@ -1,16 +1,18 @@
 """No path gives a masked value to a reader without `unmask`, or stores one that is masked on write."""
 
 import json
+from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 
 from rivven.api.topic_log_access import UNMASKED_READER
 from rivven.errors import ErrorCode as E
+from rivven.features.bridges.serving.topic_governance import REFUSAL_KEY, TERMS_KEY
 from rivven.protocol import messages as m
 from rivven.protocol.api import ApiKey
 from rivven.types import CLUSTER_NAME, Operation, ResourceType
 from tests.conformance import sharing
-from tests.conformance.client import batch, fetch_request, fresh, read_all
+from tests.conformance.client import Client, batch, fetch_request, fresh, read_all
 from tests.conformance.transactional import worst
 from tests.console.visitor import Visitor
 from tests.features.data_rules.canary import CANARY, DAMAGED, holds_canary, masked_order, order, planted_batch
@@ -42,11 +44,40 @@ RULES = [
     rule("tagged", fields=[], tags=["PCI"]),
 ]
 
+PAUSES = """
+import asyncio
+from pathlib import Path
+from rivven.api.share.coordinator_relay import Relay
+from rivven.features.rest.read import _Read
+from rivven.groups.share.commands import Acquire
+
+async def pause(flag=Path({directory!r}, "pause")):
+    if flag.exists():
+        paused = flag.rename(flag.with_name("paused"))
+        while paused.exists():
+            await asyncio.sleep(0.005)
+
+async def ask(self, group, command, original=Relay.ask):
+    answer = await original(self, group, command)
+    if isinstance(command, Acquire) and any(answer):
+        await pause()
+    return answer
+
+async def decode(*arguments, original=_Read._decode):
+    page = await original(*arguments)
+    await pause()
+    return page
+
+Relay.ask, _Read._decode = ask, decode
+"""
+"""On request, lengthens the time between a read and its answer, in which records are locked or decoded."""
+
 
 @pytest.fixture(scope="module")
 def admins(tmp_path_factory):
     """Each may lift the masks of its own realm."""
-    with small_broker(tmp_path_factory.mktemp("masks")).unharmed() as broker:
+    directory = tmp_path_factory.mktemp("masks")
+    with small_broker(directory).patch(PAUSES.format(directory=str(directory))).unharmed() as broker:
         accounts = [make_tenant(broker, name).account() for name in ("acme", "zeta")]
         with callers(broker, broker.admin, *accounts) as made:
             for admin in made.values():
@@ -176,6 +207,29 @@ def test_share_fetch_is_masked_also_by_a_mask_that_comes_while_it_waits(owner, a
     assert sharing.acquired(analyst.kafka.receive(ApiKey.SHARE_FETCH, 2, sent)) == [(MASKED, 1)]
 
 
+def first_deliveries(caller, topic):
+    assert sharing.configure(caller.kafka, topic, auto_offset_reset="earliest") == 0
+    return [value for value, deliveries in sharing.Sharer(caller.kafka, topic).wait() if deliveries == 1]
+
+
+@pytest.mark.parametrize("change", ["nothing", "new mask", "revoked right"])
+@pytest.mark.parametrize("read", [first_deliveries, over_http])
+def test_change_applies_to_records_that_are_read_but_not_yet_sent(owner, read, change):
+    reader = reader_who_lifts(owner, "masked")
+    topic = filled(owner, "late" if change == "new mask" else "masked")
+    paused = owner.broker.directory / "paused"
+    paused.with_name("pause").touch()
+    with ThreadPoolExecutor(1) as thread:
+        reading = thread.submit(read, reader, topic)
+        until(paused.exists)
+        if change == "new mask":
+            add_mask(owner, topic)
+        elif change == "revoked right":
+            owner.do("DELETE", f"/v1/roles/{reader.name}/members/user:{reader.name}")
+        paused.unlink()
+    assert reading.result() == [CLEAR if change == "nothing" else MASKED]
+
+
 @pytest.mark.parametrize("kind", ["masked", "stored"])
 def test_group_that_refuses_masked_jobs_gets_none(owner, analyst, kind):
     topic = filled(owner, kind)
@@ -220,6 +274,17 @@ def test_consent_for_a_bridge_lifts_only_masks_that_its_giver_may_lift(analyst):
     consent = {"name": "copy", "topics": ["masked*"]}
     assert analyst.web.post("/v1/bridge-consents", consent | {"unmask": ["masked"]}).status == 403
     analyst.do("POST", "/v1/bridge-consents", consent)
+
+
+@pytest.mark.parametrize("lifted", [[], ["masked"]])
+def test_bridge_is_refused_a_masked_topic_unless_its_consent_lifts_the_mask(owner, lifted):
+    topic, kind = filled(owner), m.DescribeConfigsRequest
+    terms = kind.DescribeConfigsResource(resource_type=2, resource_name=topic, configuration_keys=[TERMS_KEY])
+    with Client(owner.allow_bridge(unmask=lifted)) as bridge:
+        [answer] = sharing.ask(bridge, kind(resources=[terms])).results
+        assert answer.error_code == 0
+        assert any(each.name == REFUSAL_KEY for each in answer.configs) == (not lifted)
+        assert not bridge.fetch(topic, 0).records, "this reader has not agreed to keep the masks"
 
 
 def test_new_tag_in_a_schema_masks_the_records_that_are_stored(owner, analyst):

@@ -3,10 +3,12 @@
 import ssl
 from contextlib import closing
 from dataclasses import replace
+from types import SimpleNamespace
 
 import pytest
 
 from rivven.errors import ErrorCode as E
+from rivven.features.bridges.serving.share_groups import SHARE_GROUPS_KEY
 from rivven.protocol import messages as m
 from rivven.protocol.api import ApiKey
 from rivven.types import CLUSTER_NAME, Operation, ResourceType
@@ -17,6 +19,7 @@ from tests.conformance.sharing import ask
 from tests.conformance.transactional import Transactional, settled, worst
 from tests.conformance.wire import Closed, Refused
 from tests.console.visitor import Visitor
+from tests.features.bridges.sites import told_to_bridge
 from tests.features.tenants import exchanging
 from tests.features.tenants.clients import alter
 from tests.promises.neighbours import AUTH, PLAIN, Caller, callers, small_broker
@@ -34,6 +37,8 @@ def broker(tmp_path_factory, authority):
     directory = tmp_path_factory.mktemp("tenants")
     made = small_broker(directory)
     listeners = {
+        "named": {"protocol": "sasl_ssl", "advertised": "{namespace}.localhost:0"},
+        "two-factor": {"protocol": "sasl_ssl", "tls": authority.required_by(directory)},
         "sasl_ssl": {"protocol": "sasl_ssl", "sasl": ["SCRAM-SHA-256", "PLAIN", "OAUTHBEARER"]},
         PLAIN: {"protocol": PLAIN},
         "bound": {"protocol": "sasl_ssl", "sasl": ["SCRAM-SHA-256", "PLAIN"], "namespace": "acme/prod"},
@@ -45,6 +50,8 @@ def broker(tmp_path_factory, authority):
         },
     }
     made.change(
+        data_governance={"protect_masks": True},
+        admin={"bind": "127.0.0.1:0", "tls": authority.required_by(directory) | {"client_auth": "optional"}},
         auth=AUTH | {"mtls_mapping": {"type": "common_name"}},
         listeners=[{"name": name, "bind": "127.0.0.1:0", **keys} for name, keys in listeners.items()],
     )
@@ -263,6 +270,15 @@ def test_removed_role_or_user_of_a_tenant_applies_at_once_in_its_namespaces(acme
     assert reader.kafka.is_closed()
 
 
+def test_protect_masks_binds_a_tenant_to_name_each_mask_that_it_lifts(acme):
+    mask = {"name": "cards", "topics": ["cards"], "type": "MaskField", "config": {"fields": ["card"]}}
+    acme.do("PUT", "/v1/rules", {"rules": [mask]})
+    weaker = {"rules": [mask | {"config": {"fields": ["other"]}}]}
+    refused = acme.web.ask("PUT", "/v1/rules", weaker)
+    assert refused.status >= 400 and b"protect_masks" in refused.text
+    acme.do("PUT", "/v1/rules", weaker | {"lift": ["cards"]})
+
+
 # -- logins --------------------------------------------------------------------------------------------------
 
 
@@ -293,6 +309,34 @@ def test_certificate_is_valid_only_in_the_namespace_that_it_names(broker, admins
     assert login("bound-mutual", "till") == ["acme/prod"]
     assert login("bound-mutual", "till@zeta/prod") is None
     assert login("mutual", "alice@acme/prod") is None, "a user with a password has this name"
+
+
+def test_tenants_revocation_of_a_certificate_applies_beside_its_own_passwords(broker, acme, zeta, authority):
+    files = authority.issue(fresh())
+    web = replace(acme.web, certificate=files)
+    visitor = Visitor(web)
+    acme.do("POST", "/v1/revocations", {"kind": "certificate-fingerprint", "value": files.fingerprint})
+    assert reached(broker, "two-factor", acme.account, client=files) is None
+    assert web.get("/v1/topics").status == visitor.ask("GET", "/me").status == 401
+    exchange = web.as_user(replace(acme.account, user=acme.name))
+    form = "grant_type=client_credentials&scope=namespace:acme/prod"
+    assert replace(exchange, certificate=files).post_form("/v1/tenants/acme/token", form).status == 401
+    assert reached(broker, "two-factor", zeta.account, client=files) == ["zeta/prod"]
+    assert replace(zeta.web, certificate=files).get("/v1/topics").status == 200
+
+
+def test_server_name_selects_the_namespace_and_admits_no_other(broker, admins, acme):
+    connection = Connection(broker.ready["listeners"]["named"], broker.pki.ca)
+    tls = connection.ssl_context()
+    tls.check_hostname = False
+    named = SimpleNamespace(
+        wrap_socket=lambda sock, **_: tls.wrap_socket(sock, server_hostname="dev--acme.localhost")
+    )
+    with Client(connection.as_user(replace(acme.account, user="alice")), context=named) as client:
+        assert realms_in(ask(client, m.MetadataRequest(topics=None))) == ["acme/dev"]
+    for account in acme.account, broker.admin:
+        with pytest.raises(Refused):
+            Client(connection.as_user(account), context=named).close()
 
 
 def api_token(admin):
@@ -386,3 +430,16 @@ def test_withdrawn_export_applies_to_a_waiting_fetch(acme, zeta, earlier_fetches
         entry = reader.receive(ApiKey.FETCH, 12, sent).responses[0].partitions[0]
         assert (entry.error_code, bytes(entry.records)) == (DENIED, b"")
         assert reader.list_offset(alias, -1).error_code == DENIED
+
+
+def test_bridge_is_told_of_no_share_group_or_topic_of_another_tenant(acme, zeta):
+    acme.kafka.produced(topic := acme.kafka.create_topic(), b"job")
+    group = acme.share(topic, zeta)
+    assert sharing.configure(zeta.kafka, group, auto_offset_reset="earliest") == 0
+    assert sharing.Sharer(zeta.kafka, group).wait()
+    assert topic not in told_to_bridge(acme.allow_bridge(), SHARE_GROUPS_KEY)
+    importer = zeta.allow_bridge()
+    listing = told_to_bridge(importer, SHARE_GROUPS_KEY)
+    assert group in listing
+    progress = told_to_bridge(importer, f"{SHARE_GROUPS_KEY}={group}")
+    assert topic not in (listing + progress).replace(group, "")

@@ -134,6 +134,7 @@ class Authority:
         seconds: float = 5 * DAY_S,
         purpose: x509.ObjectIdentifier | None = None,
         key: Key | None = None,
+        extension: x509.ExtensionType | None = None,
     ) -> Issued:
         """A leaf for servers and clients, or for one `purpose`."""
         key = key or ec.generate_private_key(ec.SECP256R1())
@@ -150,6 +151,8 @@ class Authority:
         )
         if not self._plain:
             builder = builder.add_extension(self.key_identifier, critical=False)
+        if extension is not None:
+            builder = builder.add_extension(extension, critical=False)
         return Issued(builder.sign(self.key, hashes.SHA256()), key, self.above)
 
     def crl(

@@ -161,3 +161,17 @@ async def test_concurrent_masked_reads_share_one_metadata_refresh():
     sent[1].set_result(None)
     await asyncio.gather(*later)
     assert len(sent) == 2
+
+
+async def test_records_from_the_bucket_are_masked(site, monkeypatch):
+    async def download(*_, **__):
+        return [batch_of(order(2))], 1, []
+
+    await site.topic("t", order(1))
+    partition, log = (
+        site.plane.replicas.partition("t", 0),
+        SimpleNamespace(reader=SimpleNamespace(read=download)),
+    )
+    partition.remote = SimpleNamespace(start=0, readable=lambda: log, ready=lambda _offset: True)
+    monkeypatch.setattr(type(partition), "local_start_offset", 1)
+    assert await site.read("t") == [(0, [masked_order(2)])]

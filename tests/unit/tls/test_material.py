@@ -233,3 +233,17 @@ async def test_restart_with_an_older_crl_keeps_a_certificate_revoked(world: Worl
         world.config, world.clock, world.metrics, world.trail, world.expiries
     )
     assert "is revoked" in world.section("mtls").trust().verify(alice.ders, world.clock.now_ms()).reason
+
+
+async def test_refused_tls_files_are_retried_periodically(
+    world: World, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    tasks, retries = Tasks(), asyncio.Semaphore(0)
+    monkeypatch.setattr(tls_material, "TRY_AGAIN_S", 0)
+    monkeypatch.setattr(world.tls, "retry_refused_files", retries.release)
+    world.tls.follow(tasks)
+    try:
+        for _ in range(2):
+            assert await asyncio.wait_for(retries.acquire(), 10)
+    finally:
+        await tasks.cancel_all()
