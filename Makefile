@@ -80,6 +80,7 @@ coverage:  ## the tests of `make test` and the medium ones, with a floor for lin
 
 bench:  ## measure beside Apache Kafka (needs Java and Maven); writes benches/RESULTS.md and the README's figures
 	@$(PYTHON) tools/environment.py optimised $(VENV)
+	$(BIN)/python -m benches.sustained --update
 	$(BIN)/python -m benches
 
 bench-quick:  ## name what is slower in this checkout (or NEW=commit) than in BASE=commit, by default HEAD

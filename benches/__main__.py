@@ -28,16 +28,16 @@ from benches.scenarios.catalogue import Scenarios
 SECONDS = 3.0  # one throughput measurement; long enough for several segment flushes
 DEFAULT_RUN = {
     "kafka": 1200,
-    "start_and_idle": 240,
-    "cluster": 330,
     "security": 240,
     "fail_over": 120,
     "cloud": 240,
 }
-"""Its scenarios, those of the README first, each with the seconds after which it is ended."""
+"""Its scenarios, each with the seconds after which it is ended."""
 RUN_SECONDS_MAX = 1800
 _CATALOGUE = [name for name in vars(Scenarios) if not name.startswith("_")]
-NAMES = list(dict.fromkeys([*DEFAULT_RUN, "aged", "memory", "endurance", *_CATALOGUE]))
+NAMES = list(
+    dict.fromkeys([*DEFAULT_RUN, "cluster", "start_and_idle", "aged", "memory", "endurance", *_CATALOGUE])
+)
 BESIDE_A_COMMIT = ("kafka", "cluster", "cloud", "start_and_idle", "aged", "memory", "stalls", "turns")
 OTHER_PYTHON = "BENCH_PYTHON"
 """This variable may name the interpreter of another environment, which becomes one more side."""

@@ -45,7 +45,6 @@ ROWS = (
     "idempotent-12x2000",
     "bulk-lz4",
     "bulk-zstd",
-    "backlog",
     "scripts",
     "connections-50",
     "connections-synced-50",

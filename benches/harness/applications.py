@@ -174,18 +174,6 @@ def bulk(codec: str, connection: Connection, topic: str) -> Iterator[Run]:
 
 
 @contextmanager
-def backlog(batches: int, connection: Connection, topic: str) -> Iterator[Run]:
-    """A consumer catches up with batches of one event. A run reads them all, however long that takes."""
-    producer = _producer(connection, batch_num_messages=1, linger_ms=0)
-    for number, event in enumerate(islice(cycle(events()), batches)):
-        producer.produce(topic, event, partition=number % PARTITIONS)
-    _flush(producer)
-    # A fetch that waits at the end must not hold up the next run.
-    with _consumer(connection, topic, fetch_wait_max_ms=10) as consumer:
-        yield lambda _: _read_from_the_start(consumer, topic, batches)
-
-
-@contextmanager
 def scripts(connection: Connection, topic: str) -> Iterator[Run]:
     """A new producer for each event, as a script has: TLS, SCRAM, metadata and one send."""
     sent = 0

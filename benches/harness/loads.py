@@ -34,7 +34,7 @@ DELAYS = ("p50", "p99", "cost")
 """The figures of a load that measures delays."""
 BEFORE_PACING = "409de0c46"
 """0.7.0, the last release that began each commit round at once."""
-FETCHED_RECORDS_PER_S, BACKLOG_BATCHES_PER_S = 700_000, 40_000
+FETCHED_RECORDS_PER_S = 700_000
 TOPIC_MEGABYTES_MAX = 1500
 """Of all replicas. Then a producer gets a new topic, so that the page cache never fills the memory."""
 LAP_TURNS = 12
@@ -224,11 +224,6 @@ def _application(
         yield turn
 
 
-def _backlog(config: Mapping[str, str], side: Side, seconds: float) -> AbstractContextManager[Turn]:
-    application = partial(applications.backlog, int(seconds * BACKLOG_BATCHES_PER_S))
-    return _application(application, config, side, seconds)
-
-
 def _recompress(config: Mapping[str, str], side: Side, seconds: float) -> AbstractContextManager[Turn]:
     writer = partial(_librdkafka, codec="lz4")
     return _produce(writer, PLAIN, 1, {**config, "compression.type": "zstd"}, side, seconds)
@@ -347,7 +342,7 @@ def _lives() -> Iterator[Load]:
     for rate in (20_000, 1000, 200):
         yield _live_load(live.java, Traffic(100, rate), rounds=3)
     # With librdkafka or three replicas on two cores, Kafka does not keep up with the usual rate. Its delay
-    # shows only that, so the first table's row with three replicas has a lower rate.
+    # shows only that, so the default row with three replicas has a lower rate.
     yield _live_load(live.librdkafka, usual, rounds=3)
     yield _live_load(live.librdkafka, quiet, rounds=3)
     yield _live_load(live.java, usual, 3, rounds=3)
@@ -376,7 +371,6 @@ def _applications() -> Iterator[Load]:
     for codec in ("lz4", "zstd"):
         yield load(f"bulk-{codec}", f"bulk, {codec}", "record", partial(applications.bulk, codec))
     yield load("bulk-none", "bulk, not compressed", "record", partial(applications.bulk, "none"))
-    yield Load("backlog", "backlog, batches of one event", "record", _backlog, (KAFKA, SYNCED))
     yield load("scripts", "scripts, a new producer for each event", "record", applications.scripts)
 
 
@@ -430,7 +424,6 @@ def select(names: Sequence[str]) -> list[Load]:
 LOADS = (*_lives(), *_applications(), *_batches(), *_others())
 IN_SHORT = {
     "live-100x5000": ("p50", "p99", "cost"),
-    "replicas-live-100x1000": ("p50",),
     "live-fan": ("p50",),
     "live-100xmax": ("rate",),
     "java-default-produce": ("rate",),
@@ -442,7 +435,7 @@ IN_SHORT = {
     "bulk-lz4": ("cost",),
     "bulk-zstd": ("cost",),
 }
-"""The figures that the results open with. Their loads are measured first, after the longest warm-up."""
+"""The figures that the short turns open with. Their loads are measured first, after the longest warm-up."""
 DEFAULT_LOADS = select(
     [
         *IN_SHORT,
@@ -454,11 +447,11 @@ DEFAULT_LOADS = select(
         "live-100x200",
         "default",
         "connections",
-        "latency",
         "parked",
+        "replicas-live-100x1000",
     ]
 )
-"""Those of `make bench`. It has one row with three replicas, because three Kafkas take minutes to warm up."""
+"""Those without `--rows`. Only one has three replicas, because three Kafkas take minutes to warm up."""
 WARMING = {
     1: select(["live-100x5000", "live-100x20000", "connections-synced", "java-default-produce"]),
     3: select(["live-100x5000"]),

@@ -15,7 +15,7 @@ from pathlib import Path
 
 import confluent_kafka
 
-from benches.harness.comparisons import Comparison
+from benches.harness.comparisons import Comparison, is_worse
 
 LATER_RUN = "is from a later run"
 _COMPARISONS = {"<": operator.lt, "<=": operator.le, ">=": operator.ge}
@@ -115,6 +115,12 @@ def table(head: list[str], rows: list[list[str]]) -> str:
 
 def number(value: float) -> str:
     return f"{value:,.0f}" if value >= 100 else f"{value:.2f}"
+
+
+def marked(ratio: float, figure: str) -> str:
+    """Bold where Rivven is worse."""
+    bold = "**" * is_worse(figure, round(ratio, 2))
+    return f"{bold}{ratio:.2f}{bold}"
 
 
 def machine() -> dict[str, str]:

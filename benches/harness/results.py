@@ -1,4 +1,4 @@
-"""Writes a run into `RESULTS.md`, `results.json`, the plot, and the README's figures."""
+"""Writes a run into `RESULTS.md`, `results.json`, the plot, the README's figures and the sizing table."""
 
 from __future__ import annotations
 
@@ -9,6 +9,7 @@ from dataclasses import asdict
 from pathlib import Path
 from statistics import median
 
+from benches.harness import sustained_pages, sustained_run
 from benches.harness.comparisons import (
     ENCRYPTED,
     KAFKA,
@@ -24,10 +25,10 @@ from benches.harness.comparisons import (
 from benches.harness.loads import IN_SHORT, LOADS, NARROW, USUAL, WIDE, Load
 from benches.harness.plot import Point, plot
 from benches.harness.profiles import ALONE, LIBRARIES, WITH_CALLEES
-from benches.harness.report import LATER_RUN, Report, Row, number, table
+from benches.harness.report import LATER_RUN, Report, Row, marked, number, table
 
 SAVED, PLOT = "benches/results.json", "benches/delay.svg"
-README, RESULTS = "README.md", "benches/RESULTS.md"
+README, RESULTS, SIZING = "README.md", "benches/RESULTS.md", "docs/operate/speed.md"
 KEPT = "\n## Method\n"
 """From this heading on, `RESULTS.md` is written by hand."""
 FIGURES = re.compile(
@@ -37,19 +38,17 @@ MACHINE = (
     "The run is from {date}, commit {commit}. The machine has {processor} and {memory}, with "
     "{system} and Python {python}. Its load average was {load average at the start} at the start."
 )
-FIGURE_NAMES = {"rate": "speed", "cost": "processor time", "p50": "delay", "p99": "delay"}
+FIGURE_NAMES = {"rate": "throughput", "cost": "CPU time", "p50": "latency", "p99": "latency"}
 SHARES_SHOWN = {LIBRARIES: 4, WITH_CALLEES: 10, ALONE: 6}
 FAST_PATH_APIS, FAST_PATH_USUAL = ("Produce", "Fetch"), 98
-IN_THE_README = ("live-100x5000", "java-default-produce")
-"""The loads of `IN_SHORT` that the README shows too."""
 START, FIRST_RECORD, IDLE_MEMORY = "start", ("to the first accepted produce", "s"), ("idle memory", "MB")
-"""The group, and the cases with their units, that the README shows too."""
+"""The group, and the cases with their units, that the first table shows too."""
 FALLEN_BEHIND_US = 100_000
 BETTER = "better is"
 LOADS_EXPLAINED = (
     "Rivven syncs to disk before it acknowledges, and Apache Kafka by default does not."
     " Both have TLS and SCRAM, and one node unless a row says otherwise."
-    " A delay runs from producer to consumer, and processor time is that of the broker."
+    " Latency runs from producer to consumer, and CPU time is that of the broker."
 )
 LIMITS = {
     "live": "A Produce is one pass, and a fetch at the tail needs no task. What remains on the one thread is"
@@ -103,12 +102,19 @@ def write(report: Report, root: Path) -> None:
     (root / SAVED).write_text(_json(everything) + "\n")
     report = read(root)  # The pages show the rounded figures, so that writing them again changes nothing.
     _, kept = (root / RESULTS).read_text().split(KEPT)
-    before, after = FIGURES.split((root / README).read_text())
-    (root / README).write_text("\n\n".join([before.rstrip("\n"), *_headlines(report, IN_THE_README), after]))
-    (root / RESULTS).write_text(f"{document(report)}\n{KEPT}{kept}")
+    sustained = sustained_run.read(root)
+    if sustained:
+        _replace_figures(root / README, sustained_pages.headlines(sustained))
+        _replace_figures(root / SIZING, sustained_pages.sizing(sustained))
+    (root / RESULTS).write_text(f"{document(report, sustained)}\n{KEPT}{kept}")
     (root / PLOT).unlink(missing_ok=True)
     if curves := _curves(_found(report)):
         (root / PLOT).write_text(plot("From producer to consumer: keyed records on 100 partitions", curves))
+
+
+def _replace_figures(page: Path, parts: Sequence[str]) -> None:
+    before, after = FIGURES.split(page.read_text())
+    page.write_text("\n\n".join([before.rstrip("\n"), *parts, after]))
 
 
 def read(root: Path) -> Report:
@@ -136,12 +142,12 @@ def _json(everything: dict[str, object]) -> str:
     return "{\n" + ",\n".join(f'"{key}": {shown(value)}' for key, value in rounded.items()) + "\n}"
 
 
-def document(report: Report) -> str:
-    """The generated part of `RESULTS.md`. Each measured figure is in one table; some ratios are in two."""
+def document(report: Report, sustained: sustained_run.Run | None = None) -> str:
+    """The generated part of `RESULTS.md`. It opens with the sustained loads, if they were measured."""
     found = _found(report)
     groups = {
         "targets": _targets(found),
-        "spread of the first table": _first_spreads(found),
+        "spread of the short turns": _first_spreads(found),
         "more beside Kafka": _other_figures(found)
         + [f"![Delay against rate]({Path(PLOT).name})"] * bool(_curves(found)),
         "partitions without news": _widening(report),
@@ -154,8 +160,12 @@ def document(report: Report) -> str:
         "where Rivven's time goes": _profiles(found),
         "notes": ["\n".join(f"- {note}" for note in report.notes)] if report.notes else [],
     }
+    opening = _first_screen(report)
+    if sustained:
+        groups = {"sustained loads": sustained_pages.details(sustained), "short turns": opening, **groups}
+        opening = sustained_pages.headlines(sustained)
     sections = {group[0].upper() + group[1:]: texts for group, texts in groups.items() if texts}
-    parts = ["# Measurements", *_first_screen(report)]
+    parts = ["# Measurements", *opening]
     parts.append(" | ".join(map(_link, [*sections, "Method", "Single scenarios"])))
     parts.append(
         f"`{report.command}` writes this page down to Method; edit only from there on."
@@ -172,7 +182,7 @@ def _link(heading: str) -> str:
 
 
 def _first_screen(report: Report) -> list[str]:
-    found, parts = _found(report), _headlines(report, list(IN_SHORT))
+    found, parts = _found(report), _headlines(report)
     if "kafka" in report.machine:
         parts.insert(0, LOADS_EXPLAINED)
     said = [MACHINE.format_map(report.machine)] if found or report.groups() else []
@@ -214,8 +224,8 @@ def _title(load: Load, figure: str) -> str:
     return f"{load.title}: {FIGURE_NAMES[figure]}, {load.unit_of(figure)}"
 
 
-def _headlines(report: Report, names: Sequence[str]) -> list[str]:
-    """The figures of these loads of `IN_SHORT`, and the worst result of the whole run."""
+def _headlines(report: Report) -> list[str]:
+    """The figures of `IN_SHORT`, and the worst result of the whole run."""
     parts = []
     if report.incomplete:
         parts.append(
@@ -225,7 +235,7 @@ def _headlines(report: Report, names: Sequence[str]) -> list[str]:
     if not found:
         return parts
     rows = []
-    for load, each in (found[name] for name in names if name in found):
+    for load, each in (found[name] for name in IN_SHORT if name in found):
         rows += [_row(load, each, figure) for figure in IN_SHORT[load.name]]
         if each.device_limits:
             limit = (
@@ -237,7 +247,7 @@ def _headlines(report: Report, names: Sequence[str]) -> list[str]:
     rows += _start_rows(report)
     legend = [
         "In brackets is Rivven's figure divided by Kafka's. It is bold where Rivven is worse.",
-        *_fallen_behind([found[name] for name in names if name in found]),
+        *_fallen_behind([found[name] for name in IN_SHORT if name in found]),
         *_worst_loss(list(found.values())),
         "The figures are of {kafka}, and of Rivven on Python {python}.".format_map(report.machine),
     ]
@@ -253,15 +263,9 @@ def _start_rows(report: Report) -> list[list[str]]:
     for (case, unit), title in titles.items():
         if (KAFKA, case) in values:
             ours, theirs = values[RIVVEN, case], values[KAFKA, case]
-            cell = f"{number(ours)} ({_marked(ours / theirs, 'cost')})"
+            cell = f"{number(ours)} ({marked(ours / theirs, 'cost')})"
             rows.append([f"{title}, {unit}", "lower", number(theirs), "", cell])
     return rows
-
-
-def _marked(ratio: float, figure: str) -> str:
-    """Bold where Rivven is worse."""
-    bold = "**" * is_worse(figure, round(ratio, 2))
-    return f"{bold}{ratio:.2f}{bold}"
 
 
 def _fallen_behind(found: Found) -> Iterator[str]:
@@ -306,7 +310,7 @@ def _cell(load: Load, each: Comparison, side: str, figure: str, *, spread: bool)
     if side == KAFKA:
         return value
     rounds = f"; {_spread(each, side, KAFKA, figure)}" if spread else ""
-    return f"{value} ({_marked(each.ratio(side, KAFKA, figure), figure)}{rounds})"
+    return f"{value} ({marked(each.ratio(side, KAFKA, figure), figure)}{rounds})"
 
 
 def _spread(each: Comparison, side: str, peer: str, figure: str) -> str:
@@ -346,7 +350,7 @@ def _other_figures(found: Found) -> list[str]:
         if figure not in IN_SHORT.get(load.name, ())
     ]
     said = (
-        "These are the figures that the first table lacks. After each ratio come the least and the greatest"
+        "These are the other figures of the short turns. After each ratio come the least and the greatest"
         " of a single round. Syncs do not concern a fetch, and Rivven always syncs offsets, so each of those"
         " is measured once."
     )

@@ -11,7 +11,6 @@ import time
 from collections.abc import Iterator, Sequence
 from pathlib import Path
 
-from confluent_kafka import KafkaException, Producer
 from confluent_kafka.admin import ResourcePatternType
 
 from benches import calls, loop_turns
@@ -56,13 +55,10 @@ from benches.scenarios.command_line import command_line
 from benches.scenarios.encryption import CONFIG, EncryptionBench, cold_reads
 from benches.scenarios.query import query, query_memory
 from tests.shipped.connection import Account
-from tests.shipped.on_disk import statuses
 
 SIZES = (100, 1024, 10_240)
 PARTITIONS = (1, 12)
 DIRTY = (1, 12, 100, 1000)
-COMPACTED_MEGABYTES = 150
-COMPACTION_SECONDS_MAX = 30.0
 RULES, POLICIES = 10_000, 1_000
 AUTHORISATION_ROUNDS = 8  # even: see below
 STALL_SAMPLES = 2000  # a 99.9th percentile of fewer than a thousand is the maximum
@@ -253,37 +249,6 @@ class Scenarios:
                     "commit", rivven.name, f"{partitions} dirty partitions", latency.p99, "us p99"
                 )
 
-    def compaction(self) -> None:
-        """Produce latency while another topic is being compacted, beside the same without."""
-        settings = {"log.cleaner.backoff.ms": 100, "log.retention.check.interval.ms": 1000}
-        with self._rivven(settings) as rivven:
-            connection = rivven.connection("plaintext")
-            rivven.make_topic("beside", 1, {})
-            idle = measures.request_latency(connection, "beside", seconds=self._seconds * 2)
-            config = {
-                "cleanup.policy": "compact",
-                "segment.bytes": str(4 << 20),
-                "min.cleanable.dirty.ratio": "0.01",
-            }
-            rivven.make_topic("compacted", 1, config)
-            before = self._fill(rivven)
-            started = time.perf_counter()
-            durations: list[float] = []
-            while time.perf_counter() - started < COMPACTION_SECONDS_MAX:
-                durations += measures.request_durations(connection, "beside", seconds=0.5)
-                if _data_megabytes(rivven.shipped.data) < before / 5:
-                    break
-            busy = measures.percentiles(durations)
-            after, elapsed = _data_megabytes(rivven.shipped.data), time.perf_counter() - started
-            self._report.add("compaction", rivven.name, "idle", idle.p99, "us p99")
-            self._report.add("compaction", rivven.name, "while compacting", busy.p99, "us p99")
-            ratio = busy.p99 / idle.p99
-            self._report.add("compaction", rivven.name, "while compacting / idle", ratio, "times")
-            self._report.add("compaction", rivven.name, "data written", before, "MB")
-            self._report.add("compaction", rivven.name, "data left", after, "MB")
-            self._report.add("compaction", rivven.name, "until a fifth was left (at most)", elapsed, "s")
-            self._stalls(rivven, "compaction")
-
     def authorisation(self) -> None:
         """Produce throughput of an ordinary user under many rules and policies, beside hardly any."""
         few = self._ruled(1, None)
@@ -346,20 +311,6 @@ class Scenarios:
             bindings += [(f"user-{n}", f"topic-{n}", ResourcePatternType.LITERAL) for n in range(rules - 1)]
             rivven.allow_writing(bindings)
             yield rivven, account
-
-    def _fill(self, rivven: Rivven) -> float:
-        producer = Producer(rivven.connection("plaintext").librdkafka() | {"linger.ms": 20})
-        value = b"x" * 1000
-        for number in range(COMPACTED_MEGABYTES * 1000):
-            while True:
-                try:
-                    producer.produce("compacted", value, str(number % 5000), partition=0)
-                    break
-                except BufferError:
-                    producer.poll(0.05)
-        if producer.flush(60):
-            raise KafkaException("the compacted topic could not be filled")
-        return _data_megabytes(rivven.shipped.data)
 
     def _measured(
         self, broker: Rivven, protocol: str, durability: str, size: int, partitions: int
@@ -440,7 +391,3 @@ def _stopped(broker: Rivven) -> Iterator[Rivven]:
         yield broker
     finally:
         broker.stop()
-
-
-def _data_megabytes(data: Path) -> float:
-    return sum(status.st_size for path, status in statuses(data).items() if path.suffix == ".log") / 1e6

@@ -52,15 +52,15 @@ def measure(
     """Only one broker runs at a time."""
     with ExitStack() as stack:
         nodes = {
-            each.name: _prepared(stack.enter_context(_rivven(each, directory / f"rivven-{place}")))
+            each.name: prepared(stack.enter_context(_rivven(each, directory / f"rivven-{place}")))
             for place, each in enumerate(candidates)
         }
         if with_kafka:
-            nodes[KAFKA] = _prepared(stack.enter_context(_kafka(directory / "kafka")))
+            nodes[KAFKA] = prepared(stack.enter_context(_kafka(directory / "kafka")))
         starts: dict[str, list[Start]] = {name: [] for name in nodes}
         for count in range(rounds or ROUNDS):
             for name in reversed(nodes) if count % 2 else nodes:
-                starts[name].append(_start(nodes[name]))
+                starts[name].append(timed_start(nodes[name]))
     for name, found in starts.items():
         for (case, unit), values in zip((FIRST_RECORD, IDLE_MEMORY), zip(*found, strict=True), strict=True):
             report.add(START, name, case, median(values), unit)
@@ -90,7 +90,7 @@ def _kafka(directory: Path) -> Iterator[Node]:
         yield Node(connection, partial(kafka.spawn, 1), partial(kafka.stop, 1))
 
 
-def _prepared(node: Node) -> Node:
+def prepared(node: Node) -> Node:
     """Leave a running node stopped cleanly, with a topic that has a record."""
     with until(partial(_logged_in, node.connection), START_SECONDS_MAX) as client:
         client.create_topic(TOPIC)
@@ -99,7 +99,7 @@ def _prepared(node: Node) -> Node:
     return node
 
 
-def _start(node: Node) -> Start:
+def timed_start(node: Node) -> Start:
     began = time.monotonic()
     pid = node.spawn()
     while not _accepts_a_record(node.connection):

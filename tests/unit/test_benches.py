@@ -21,7 +21,7 @@ import pytest
 
 from benches.__main__ import NAMES, image_python, run_apart
 from benches.compare import ROWS
-from benches.harness import measures, results
+from benches.harness import measures, results, sustained_run
 from benches.harness.checkouts import ROOT
 from benches.harness.cloud_volume import CloudVolume
 from benches.harness.comparisons import (
@@ -35,6 +35,7 @@ from benches.harness.comparisons import (
     Target,
     verdict,
 )
+from benches.harness.kafka_tools import Consumed, Produced, parse
 from benches.harness.loads import (
     BEFORE_PACING,
     DEFAULT_LOADS,
@@ -48,11 +49,13 @@ from benches.harness.loads import (
 from benches.harness.profiles import ALONE, LIBRARIES, LOOP, WITH_CALLEES, busiest
 from benches.harness.report import Report
 from benches.harness.sides import Side
-from benches.scenarios import cloud, kafka
+from benches.harness.sustained_loads import BY_NAME, START
+from benches.harness.sustained_pages import BASELINE, FIGURES
+from benches.scenarios import cloud, endurance, kafka, sustained
 from tests.architecture.wording import avoided
 from tools.site_links import anchors
 
-PAGES = (results.README, results.RESULTS)
+PAGES = (results.README, results.RESULTS, results.SIZING)
 
 
 def test_benchmark_calls_a_change_slower_or_faster_only_if_nine_of_ten_pairs_agree() -> None:
@@ -77,8 +80,8 @@ def test_quick_benchmark_covers_each_kind_of_load_and_the_first_table() -> None:
     )
 
 
-def test_default_benchmark_run_has_the_rows_of_the_readme_and_of_the_first_table() -> None:
-    assert set(results.IN_THE_README) <= set(IN_SHORT) <= {load.name for load in DEFAULT_LOADS}
+def test_default_benchmark_run_has_the_rows_of_the_first_table() -> None:
+    assert set(IN_SHORT) <= {load.name for load in DEFAULT_LOADS}
 
 
 def test_benchmark_target_is_met_by_a_lower_cost_or_a_higher_rate() -> None:
@@ -97,8 +100,8 @@ def test_benchmark_profile_summary_attributes_samples_to_functions_with_and_with
 
 @pytest.fixture
 def root(tmp_path: Path) -> Path:
-    (tmp_path / "benches").mkdir()
     for page in PAGES:
+        (tmp_path / page).parent.mkdir(parents=True, exist_ok=True)
         shutil.copy(ROOT / page, tmp_path / page)
     return tmp_path
 
@@ -111,15 +114,23 @@ def written(report: Report, root: Path) -> str:
     return generated
 
 
+def first_screen(root: Path) -> str:
+    return (root / results.RESULTS).read_text().partition("\n## ")[0]
+
+
 def assert_pages_show_the_results(root: Path) -> None:
     measured = set((root / "benches/RESULTS.md").read_text().splitlines())
     [figures] = results.FIGURES.findall((root / results.README).read_text())
-    assert figures.strip() and set(figures.splitlines()) <= measured
+    from_the_table_on = figures[figures.index("\n| ") :]
+    assert set(from_the_table_on.splitlines()) <= measured
 
 
 def test_benchmark_pages_show_only_what_was_measured() -> None:
     assert_pages_show_the_results(ROOT)
-    assert all(f"`{name}`" in (ROOT / "docs/internals/benchmarks.md").read_text() for name in NAMES)
+    assert all(
+        f"`{name}`" in (ROOT / "docs/internals/benchmarks.md").read_text()
+        for name in (*NAMES, *sustained.ROWS)
+    )
 
 
 def whole_run() -> Report:
@@ -144,40 +155,33 @@ def whole_run() -> Report:
 
 def test_benchmark_summary_compares_with_kafka_without_fsync_and_highlights_worse_results(root: Path) -> None:
     page = written(whole_run(), root)
-    assert_pages_show_the_results(root)
-    readme = (root / results.README).read_text()
+    screen = first_screen(root)
     assert (
-        "| 100 partitions, 5,000 records/s: delay, ms p50 | lower | 2.00 | 1.00 (0.50) | 4.00 (**2.00**) |"
-        in readme
+        "| 100 partitions, 5,000 records/s: latency, ms p50 | lower | 2.00 | 1.00 (0.50) | 4.00 (**2.00**) |"
+        in screen
     )
-    assert "| produce, Java: speed, MB/s | higher | 200 | 400 (2.00) | 100 (**0.50**) |" in readme
-    assert (
-        "records/s, three replicas: processor time, µs/record | lower | 200 | 100 (0.50; 0.50 to 0.50) |"
-        in page
-    )
-    assert "5,000 records/s: delay, ms p99 | lower | 6.00 | 3.00 (0.50) | 12.00 (**2.00**) |" in readme
-    assert results.FIGURES.findall(readme)[0].count("\n| ") == 2 + 6, "the head, and six figures"
-    assert "| from the start to the first record, s | lower | 0.20 |  | 0.40 (**2.00**) |" in readme
-    assert "| idle memory, MB | lower | 324 |  | 81.00 (0.25) |" in readme
-    assert "three replicas: delay, ms p50 | lower |" in page and "three replicas: delay" not in readme
-    assert f"Rivven on Python {platform.python_version()}." in readme
-    assert (
-        "Kafka, synced" not in readme and "| idle memory | Rivven | 81.00 |" in page and "## Limits" in readme
-    )
+    assert "| produce, Java: throughput, MB/s | higher | 200 | 400 (2.00) | 100 (**0.50**) |" in screen
+    assert "records/s, three replicas: CPU time, µs/record | lower | 200 | 100 (0.50; 0.50 to 0.50) |" in page
+    assert "5,000 records/s: latency, ms p99 | lower | 6.00 | 3.00 (0.50) | 12.00 (**2.00**) |" in screen
+    assert "| from the start to the first record, s | lower | 0.20 |  | 0.40 (**2.00**) |" in screen
+    assert "| idle memory, MB | lower | 324 |  | 81.00 (0.25) |" in screen
+    assert "three replicas: latency, ms p50 | lower |" in page and "three replicas: latency" not in screen
+    assert f"Rivven on Python {platform.python_version()}." in screen
+    assert "Kafka, synced" not in screen and "| idle memory | Rivven | 81.00 |" in page
     synced = page.partition("## Beside a Kafka that syncs")[2].partition("##")[0]
-    assert "| produce, Java: speed, MB/s | higher | 25.00 | above | 4.00 (" in synced
+    assert "| produce, Java: throughput, MB/s | higher | 25.00 | above | 4.00 (" in synced
     assert "| Python 3.13, no sync | 0.50 | 2.00 (2.00 to 2.00) | 0.25 (" in page
-    assert "incomplete" not in page and not avoided(readme + page)
+    assert "incomplete" not in page and not avoided(page)
     drawn = ElementTree.parse(root / results.PLOT).getroot()
     assert {"200", "20,000", "Kafka, no sync: p50", "Rivven, synced: p99"} <= set(drawn.itertext())
 
 
-def test_readme_names_the_worst_loss_also_of_a_load_that_it_does_not_list(root: Path) -> None:
+def test_first_table_names_the_worst_loss_also_of_a_load_that_it_does_not_list(root: Path) -> None:
     report = whole_run()
     report.comparisons["replicas-produce"].samples[SYNCED] = [Sample(wall=1, broker=2, work=1e4, rate=40)] * 3
     written(report, root)
-    loss = "factor of 5.00, in *produce, librdkafka, three replicas: speed, MB/s*"
-    assert loss in (root / results.README).read_text()
+    loss = "factor of 5.00, in *produce, librdkafka, three replicas: throughput, MB/s*"
+    assert loss in first_screen(root)
 
 
 def test_benchmark_ratio_is_the_quotient_of_the_figures_in_its_row(root: Path) -> None:
@@ -221,21 +225,18 @@ def test_benchmark_page_shows_each_figure_once_and_opens_with_one_screen(root: P
     assert set(re.findall(r"\]\(#([^)]+)\)", page)) <= anchors(root / results.RESULTS)
 
 
-def test_readme_shows_the_share_of_the_devices_limit_that_javas_batches_reach(root: Path) -> None:
+def test_first_table_shows_the_share_of_the_devices_limit_that_javas_batches_reach(root: Path) -> None:
     report = whole_run()
     report.comparisons["java-default-produce"].device_limits = [90, 130, 140]
     written(report, root)
-    assert (
-        "growing files, MB/s |  |  |  | 130; Rivven has 0.77 of it |" in (root / results.README).read_text()
-    )
-    assert_pages_show_the_results(root)
+    assert "growing files, MB/s |  |  |  | 130; Rivven has 0.77 of it |" in first_screen(root)
 
 
-def test_readme_shows_a_start_only_beside_that_of_kafka(root: Path) -> None:
+def test_first_table_shows_a_start_only_beside_that_of_kafka(root: Path) -> None:
     report = whole_run()
     report.rows = [row for row in report.rows if row.broker != KAFKA]
     assert "| idle memory | Rivven | 81.00 |" in written(report, root)
-    assert "| idle memory" not in (root / results.README).read_text()
+    assert "| idle memory" not in first_screen(root)
 
 
 def test_benchmark_page_says_where_kafka_was_not_warm(root: Path) -> None:
@@ -293,8 +294,8 @@ def test_benchmark_page_has_the_spreads_of_its_first_table_and_every_profile(roo
     for sample in report.comparisons[NARROW].samples[RIVVEN]:
         sample.broker = 0.5
     page = written(report, root)
-    assert "5,000 records/s: delay, ms p50 | 0.50 (0.50 to 0.50) | 2.00 (2.00 to 2.00) | 3 |" in page
-    assert "speed, commits/s |  | 0.50 (0.50 to 0.50) | 3 |" in page
+    assert "5,000 records/s: latency, ms p50 | 0.50 (0.50 to 0.50) | 2.00 (2.00 to 2.00) | 3 |" in page
+    assert "throughput, commits/s |  | 0.50 (0.50 to 0.50) | 3 |" in page
     assert "2.00 times the processor time of 10 partitions without syncs, and 1.00 times with them" in page
     assert "| 100 partitions, 5,000 records/s | Rivven, synced | `append` 40 |" in page
     assert "| 100 partitions, 5,000 records/s | Rivven, no sync | `append` 40 |" in page
@@ -309,15 +310,13 @@ def test_benchmark_results_for_cloud_disks_are_marked_as_modelled(
         turns = [cloud.CloudTurn(5, 10, 9, 1), cloud.CloudTurn(6, 30, 800, 2.5), cloud.CloudTurn(7, 9, 9, 1)]
         cloud.add_rows(report, load.title, [turns], [RIVVEN, "abc123"])
     page = written(report, root)
-    assert_pages_show_the_results(root)
-    readme = (root / results.README).read_text()
     assert "## On a model of a cloud volume" in page
     assert "| 1,000 partitions, 5,000 records/s: delay, p50 | Rivven, no sync | 5.00 | ms p50 |" in page
     assert "|  | Rivven, synced on the model | 6.00 | ms p50 |" in page
     assert "records/s: writes | Rivven, synced on the model | 800 | device writes/s |" in page
     assert "| their ratio | 1.20 | times |" in page and "| their ratio | 3.00 | times |" in page
     assert "|  | abc123, synced on the model | 7.00 | ms p50 |" in page
-    assert not avoided(readme + page)
+    assert not avoided(page)
 
 
 def test_cloud_disk_benchmark_is_skipped_without_disk_io_counters(tmp_path: Path, monkeypatch) -> None:
@@ -365,7 +364,6 @@ def test_failing_or_hanging_benchmark_scenario_is_marked_and_loses_no_results(ro
         run_apart(name, lambda name=name: scenario(name), report, seconds)
     assert [row.group for row in report.rows] == ["dies", "ends"]
     assert "`dies hangs never`" in written(report, root)
-    assert_pages_show_the_results(root)
 
 
 def test_benchmark_results_name_only_the_latest_run_of_an_updated_part() -> None:
@@ -394,3 +392,126 @@ def test_benchmark_report_shows_only_the_latest_run_with_one_figure_per_cell(roo
 def test_benchmark_counts_child_processes_toward_their_parent() -> None:
     with subprocess.Popen(["cat"], stdin=subprocess.PIPE) as child:
         assert child.pid in measures.family(os.getpid())
+
+
+def sustained_results() -> sustained_run.Run:
+    """Every figure is 2 for Kafka, 4 for a Kafka that syncs, and 3 for the others."""
+    facts = {"commit": "abc123def", "kafka": "Kafka 4", "engine": "optimized"}
+    run = sustained_run.Run(Report("").machine | facts)
+    for name in sustained.ROWS:
+        run.loads[name] = sustained_run.Measured(60, 3, {})
+        sides = (KAFKA, RIVVEN) if name == START else (*BY_NAME[name].sides, BASELINE)
+        figures = ("start", "idle_memory") if name == START else set(FIGURES) - {"kept_up"}
+        for side in sides:
+            value = {KAFKA: 2, KAFKA_SYNCED: 4}.get(side, 3)
+            run.loads[name].turns[side] = [sustained_run.Turn(dict.fromkeys(figures, value))] * 3
+    return run
+
+
+def readme_of(run: sustained_run.Run, root: Path) -> str:
+    run.save(root)
+    page = written(whole_run(), root)
+    assert_pages_show_the_results(root)
+    assert set(re.findall(r"\]\(#([^)]+)\)", page)) <= anchors(root / results.RESULTS)
+    assert not avoided(page)
+    return results.FIGURES.findall((root / results.README).read_text())[0]
+
+
+def test_short_turns_do_not_change_the_readme(root: Path) -> None:
+    written(whole_run(), root)
+    assert (root / results.README).read_text() == (ROOT / results.README).read_text()
+
+
+def test_readme_shows_one_sustained_run_beside_both_kafkas(root: Path) -> None:
+    readme = readme_of(sustained_results(), root)
+    assert "retention: CPU time, µs/record | lower | 3.00 | 2.00 (**1.50**) | 4.00 (0.75) |" in readme
+    assert "time: throughput, records/s | higher | 3.00 | 2.00 (1.50) | 4.00 (**0.75**) |" in readme
+    assert "| start-up: idle memory, MB | lower | 3.00 | 2.00 (**1.50**) |  |" in readme
+    assert "commit abc123def" in readme and "3 x 60 s" in readme and "incomplete" not in readme
+    assert "## Limits" in (root / results.README).read_text()
+    assert f"{BASELINE} | 1.00 | <= 0.55, **missed** |" in (root / results.RESULTS).read_text()
+    assert "with retention | 2 | 3.00 | 3.00 | 3.00 | 3 |" in (root / results.SIZING).read_text()
+
+
+def test_load_with_a_busy_jit_is_no_headline_but_keeps_its_memory_and_can_be_the_worst_loss(
+    root: Path,
+) -> None:
+    run = sustained_results()
+    run.loads["steady"].turns[KAFKA][0].figures.update(jit=20, cost=0.5)
+    run.loads["many"].turns[KAFKA_SYNCED][0].figures.update(jit=20)
+    readme = readme_of(run, root)
+    assert re.findall(r"(?m)^\| 20,000 .*?: (.*?) \|", readme) == ["peak memory, MB"]
+    assert "factor of 6.00, in *20,000 records/s with retention: CPU time" in readme
+    assert "consumers: p99 latency, ms | lower | 3 | 2 (**1.50**) | not warm |" in readme
+
+
+def test_readme_says_what_a_sustained_run_lacks(root: Path) -> None:
+    run = sustained_results()
+    del run.loads["replicas"]
+    run.loads["many"].turns[RIVVEN] = []
+    run.loads["backlog"].seconds = 30
+    run.loads["latency"].turns[KAFKA][0].figures["p99"] = 0
+    run.machine["engine"] = "unoptimized"
+    readme = readme_of(run, root)
+    assert "a part of `many replicas`" in readme and "3 x 30 s for `backlog`" in readme
+    assert "without optimization" in readme and "| 3 | < 1 | 4 (0.75) |" in readme
+
+
+def test_readme_names_a_side_that_did_not_keep_up(root: Path) -> None:
+    run = sustained_results()
+    for side, share in {RIVVEN: 99, KAFKA_SYNCED: 60}.items():
+        run.loads["steady"].turns[side][0].figures["kept_up"] = share
+    assert re.findall(r"\*(.*?)\* reached only (\d+)", readme_of(run, root)) == [(KAFKA_SYNCED, "60")]
+
+
+def test_sustained_run_is_continued_only_at_its_commit(root: Path) -> None:
+    run = sustained_results()
+    run.save(root)
+    assert sustained_run.continued(root, run.machine | {"date": "later"}) == run
+    with pytest.raises(ValueError, match="abc123def"):
+        sustained_run.continued(root, run.machine | {"commit": "another"})
+
+
+def test_sustained_rounds_alternate_and_a_failed_turn_loses_no_other(root: Path) -> None:
+    taken, recovered, run = [], [], sustained_run.Run({})
+
+    def turn(side: str) -> sustained_run.Turn:
+        taken.append(side)
+        if len(taken) == 3:
+            raise TimeoutError
+        return sustained_run.Turn({"rate": len(taken)})
+
+    turns = {KAFKA: lambda _: turn(KAFKA), RIVVEN: lambda _: turn(RIVVEN)}
+    sustained.Rounds(run, root, lambda: run.save(root)).take_rounds(
+        "many", list(turns), turns, recovered.append
+    )
+    saved = sustained_run.read(root)
+    assert [saved.loads["many"].values(side, "rate") for side in turns] == [[1, 4, 5], [2, 6]]
+    assert recovered == [RIVVEN] and saved.lacking(["many"]) == ["many"]
+
+
+def test_kafka_tool_output_gives_its_last_summary_unless_a_send_failed() -> None:
+    line = "9 records sent, {0}.5 records/sec (1 MB/sec), {0} ms 50th, 8 ms 95th, 9 ms 99th, 10 ms 99.9th.\n"
+    output = "ok\n" + line.format(7) + line.format(3)
+    assert parse(Produced, output) == (3.5, 3, 9)
+    assert parse(Consumed, "ok\nstart, end, 1.0, 2.0, 500, 4.0, 30, 250, 5.0, 6.0") == (500, 250)
+    for failed in (output + "TimeoutException", output.replace("ok", "failed"), "ok"):
+        with pytest.raises(RuntimeError):
+            parse(Produced, failed)
+
+
+@pytest.mark.parametrize("stream", endurance.STREAMS, ids=lambda stream: stream.name)
+def test_endurance_finds_lost_stale_and_corrupt_records(stream: endurance.Stream) -> None:
+    ledger, older, newer = endurance.Ledger(stream), 1, 1 + endurance.KEYS
+    for number in (older, newer):
+        ledger.note_delivery(number, None)
+    for number, missing in ((older, 1), (newer, 0)):
+        ledger.note_read(b"%d" % stream.key(number), stream.value(number))
+        assert ledger.missing() == missing and not ledger.errors
+    ledger.note_read(b"%d" % stream.key(newer), stream.value(newer)[:-1])
+    assert ledger.errors
+
+
+def test_endurance_tells_steady_growth_from_a_level_sawtooth() -> None:
+    assert endurance.growth(range(100, 200)) > endurance.GROWTH_MAX
+    assert endurance.growth([*range(40), *[40, 50, 60, 70] * 10]) == 1
