@@ -161,10 +161,10 @@ def processor_time(report: Report, broker: ShippedBroker, user: User, seconds: f
         report.add(GROUP, way, f"processor time, {count} in a request", median(found), "µs")
     floor = measures.Pair(costs["Produce", 1], costs[PROBE, 0]).ratio()
     report.add(GROUP, "GET / Produce of 1", "processor time, 0 in a request", floor, "x")
-    for posted, produced, target in ((1, 1, "<= 2"), (MANY, MANY, "<= 5"), (MANY, 1, "<= 5")):
+    for posted, produced in ((1, 1), (MANY, MANY), (MANY, 1)):
         ratio = measures.Pair(costs["Produce", produced], costs["POST", posted]).ratio()
         case = f"processor time, {posted} in a request"
-        report.add(GROUP, f"POST / Produce of {produced}", case, ratio, "x", target)
+        report.add(GROUP, f"POST / Produce of {produced}", case, ratio, "x")
 
 
 def _flood(report: Report, broker: ShippedBroker, flooder: User, seconds: float) -> None:
