@@ -66,6 +66,10 @@ def test_log_loses_nothing_acknowledged_in_random_power_losses(first: int) -> No
     assert crashes > 0
 
 
+def test_log_loses_nothing_acknowledged_in_a_sample_of_power_losses() -> None:
+    assert sum(simulate(seed).crashes for seed in range(4)) > 0
+
+
 def test_log_recovers_when_the_recovery_point_lies_inside_a_batch(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(World, "wanders", False)
     assert simulate(4263).crashes > 0

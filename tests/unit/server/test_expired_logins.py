@@ -76,6 +76,15 @@ async def test_listener_closes_an_expired_session_unless_it_is_being_renewed(exc
     assert reason == ("the session expired" if closes else "")
 
 
+async def test_prepared_produce_is_refused_after_the_session_expired(nodes):
+    node, frame = await nodes(), produce_frame(9, batch_of(b"a"))
+    for _ in range(2):
+        node.outcome(frame)
+        assert node.decoded == 1
+    node.wired.session.expires_at_ms = 0
+    assert node.outcome(frame) == "PRODUCE was requested after the session expired"
+
+
 @pytest.mark.parametrize("state", [SaslState.TOKENS, SaslState.FAILED])
 async def test_prepared_produce_is_refused_until_a_reauthentication_succeeds(nodes, state):
     node, frame = await nodes(), produce_frame(9, batch_of(b"a"))

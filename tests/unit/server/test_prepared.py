@@ -312,15 +312,6 @@ async def test_a_prepared_produce_that_timed_out_is_answered_once(nodes):
     assert node.wired.nothing_to_read() and not node.wired.closed
 
 
-async def test_prepared_produce_is_refused_after_the_session_expired(nodes):
-    node, frame = await nodes(), produce_frame(9, batch_of(b"a"))
-    for _ in range(2):
-        node.outcome(frame)
-        assert node.decoded == 1
-    node.wired.session.expires_at_ms = 0
-    assert node.outcome(frame) == "PRODUCE was requested after the session expired"
-
-
 @pytest.mark.parametrize(("version", "in_session"), [(4, 0), (7, 1), (12, 0), (14, 1), (15, 1), (18, 0)])
 async def test_prepared_and_decoded_idle_fetches_give_the_same_result(nodes, version, in_session):
     fast, plain = await nodes(), await nodes(prepares=False)
