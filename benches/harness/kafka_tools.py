@@ -102,12 +102,12 @@ class KafkaTools:
         return self._run(Produced, words)
 
     def consume(
-        self, broker: Deployment, topic: str, records: int, *, group: str = "", silence_seconds: int = 30
+        self, broker: Deployment, topic: str, records: int, *, group: str = ""
     ) -> Callable[[], Consumed]:
-        """It ends after that many records, or after that long without one."""
+        """It ends after that many records, or after a minute without one."""
         name = f"consumer-{next(self._ids)}"
         words = ["ConsumerPerformance", "main", *self._target(broker, topic, records)]
-        words += ["--group", group or name, "--timeout", 1000 * silence_seconds]
+        words += ["--group", group or name, "--timeout", 60_000]
         words += ["--command-property", f"client.id={name}"]
         return self._run(Consumed, words)
 

@@ -20,11 +20,17 @@ from benches.harness.deployments import MB, Deployment
 from benches.harness.kafka_tools import KafkaTools, Produced
 from benches.harness.loads import SECURE
 from benches.harness.sustained_run import TWO_PROCESSES, Turn
+from rivven.protocol.api import ApiKey
+from rivven.protocol.messages import DescribeGroupsRequest
+from tests.conformance.client import Client
 from tests.shipped.page_cache import evict
+from tests.shipped.waiting import until
 
 RAMP_SECONDS = 2
 """A producer's first records wait for its login, so their latency does not count."""
-CLIENTS, CLIENT_RATE, JOIN_SECONDS, SETTLE_SECONDS, SILENCE_SECONDS = 50, 20, 6, 6, 10
+CLIENTS, CLIENT_RATE, JOIN_SECONDS, SETTLE_SECONDS = 50, 20, 3, 4
+POLL_RECORDS = 500
+"""A consumer may take so many more than it has asked for."""
 BACKLOG_RECORDS_MAX, BACKLOG_RECORD_BYTES = 240_000, 200
 BACKLOG_BATCH_BYTES = 276
 """As it is delivered: the batch's header, a key of six digits, the value, and the record's framing."""
@@ -139,28 +145,34 @@ def _steady(rate: int, partitions: int, bench: Bench, seconds: float) -> Turn:
 
 
 def _many(bench: Bench, seconds: float) -> Turn:
-    """The clients join one by one. A consumer cannot know its share, so it ends after a silence."""
-    broker, tools = bench.broker, bench.tools
-    producers, consumers, written = [], [], 0
+    """A consumer ends only at a count, and cannot know its share. So it asks for more, and filler follows."""
+    broker, tools, producers, consumers = bench.broker, bench.tools, [], []
+    wanted = int(1.5 * CLIENT_RATE * (JOIN_SECONDS + SETTLE_SECONDS + seconds))
     with bench.topic(2 * CLIENTS) as topic:
+        for _ in range(CLIENTS):
+            consumers.append(tools.consume(broker, topic, wanted, group=topic))
+            time.sleep(JOIN_SECONDS / CLIENTS)
+        with Client(broker.connection) as client:
+            until(partial(_all_have_joined, client, topic))
         for number in range(CLIENTS):
             ramp = int(CLIENT_RATE * (SETTLE_SECONDS + JOIN_SECONDS * (1 - number / CLIENTS)))
             records = ramp + int(CLIENT_RATE * seconds)
-            written += records
             producers.append(tools.produce(broker, topic, records, CLIENT_RATE, 1024, ramp_records=ramp))
-            consumers.append(
-                tools.consume(broker, topic, 10**9, group=topic, silence_seconds=SILENCE_SECONDS)
-            )
             time.sleep(JOIN_SECONDS / CLIENTS)
         time.sleep(SETTLE_SECONDS)
         with _metered(bench) as figures:
             time.sleep(seconds)
             figures["records"] = CLIENTS * CLIENT_RATE * seconds
         figures |= _of_producers([producer() for producer in producers], CLIENTS * CLIENT_RATE)
-        shares = [consumer().records for consumer in consumers]
-        _require_read(sum(shares), written)
-        figures["consumers"] = sum(share > CLIENT_RATE * seconds / 2 for share in shares)
+        tools.produce(broker, topic, CLIENTS * (wanted + POLL_RECORDS), -1, 2, settings=["linger.ms=200"])()
+        for consumer in consumers:
+            _require_read(consumer().records, wanted)
     return Turn(figures)
+
+
+def _all_have_joined(client: Client, name: str) -> bool:
+    [group] = client.call(ApiKey.DESCRIBE_GROUPS, 5, DescribeGroupsRequest(groups=[name]), 60).groups
+    return group.group_state == "Stable" and len(group.members) == CLIENTS
 
 
 @contextmanager

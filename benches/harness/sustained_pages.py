@@ -18,7 +18,6 @@ FIGURES = {
     "cost": "CPU time, µs/record",
     "cores": "busy cores",
     "memory": "peak memory, MB",
-    "consumers": "consumers that got at least half their share",
     "read": "bytes read for each one delivered",
     "disk": "peak disk use, MB",
     "disk_growth": "disk use, last third / middle third",
