@@ -15,6 +15,7 @@ from rivven.audit.events import AuditEvent
 from rivven.audit.signing import public_keys
 from rivven.audit.sinks import Opened
 from rivven.audit.verify import Verifier
+from rivven.config.audit import AuditConfig
 from rivven.core.plugin_lookup import Extensions
 from rivven.core.start_failures import StartFailed
 from rivven.identity.session_audit import audit_sessions
@@ -154,3 +155,34 @@ async def test_newest_audit_events_can_be_searched(tmp_path: Path) -> None:
     assert ([event["principal"] for event in older.items], older.next) == (["user:u1"], None)
     await trail.close()
     await asyncio.sleep(0)
+
+
+@pytest.mark.parametrize("overflow", ["block", "count"])
+async def test_audit_overflow_and_required_outputs_follow_the_configuration(
+    tmp_path: Path, overflow: str
+) -> None:
+    outputs = [{"type": "file"}, {"type": "topic"}, {"type": "topic", "topic": "other", "required": True}]
+    audit = AuditConfig(overflow=overflow, output=outputs)
+    trail = made(config(tmp_path).model_copy(update={"audit": audit})).trail
+    assert trail.blocks == (overflow == "block")
+    assert [queue.required for queue in trail.queues] == [True, False, True]
+    await trail.close()
+
+
+async def test_audit_file_that_cannot_be_opened_refuses_the_start(tmp_path: Path) -> None:
+    (tmp_path / "audit" / "audit.log").mkdir(parents=True)
+    failing = made(config(tmp_path))
+    with pytest.raises(StartFailed, match="cannot be opened"):
+        await failing.start()
+    await failing.trail.close()
+
+
+async def test_run_without_auditing_is_recorded_at_the_next_start(tmp_path: Path) -> None:
+    for enabled in True, False, True, True:
+        trail = made(config(tmp_path).model_copy(update={"audit": AuditConfig(enabled=enabled)}))
+        await trail.start()
+        trail.ready({})
+        await trail.close()
+    events = map(json.loads, (tmp_path / "audit" / "audit.log").read_bytes().splitlines())
+    pauses = [event["details"]["after_pause"] for event in events if event["action"] == "start"]
+    assert pauses == [False, True, False]
