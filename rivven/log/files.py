@@ -351,15 +351,16 @@ class OsFile:
             os.posix_fadvise(self._fd, position & -mmap.PAGESIZE, 0, os.POSIX_FADV_DONTNEED)
 
 
-def start_write_back(files: Iterable[object]) -> None:
+def start_write_back(files: Iterable[object], position: int = 0, size: int = 0) -> None:
     """Start write-back for all these files at once, before they are synced one by one. Raises OSError.
 
     This makes nothing durable. The call does not wait, so the following sync still reports any write error.
+    It covers `size` bytes from `position`; a size of 0 reaches to the end.
     """
     for file in map(os_file, files):
         if _SYNC_FILE_RANGE is not None and file is not None:
             try:
-                _SYNC_FILE_RANGE(file._fd, 0, 0, _RANGE_WRITE)
+                _SYNC_FILE_RANGE(file._fd, position, size, _RANGE_WRITE)
             except OSError as error:
                 if error.errno not in _NOT_OFFERED:  # Sandboxes refuse calls that they do not know.
                     raise

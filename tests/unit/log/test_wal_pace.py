@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import errno
 import random
 from collections.abc import Iterator
 
@@ -78,3 +79,24 @@ def test_stop_or_power_loss_in_a_pause_loses_no_record(paused, clean):
     files.crash(random.Random(1))
     with broker(files) as b:
         assert [b.read_all(b.open(partition)) for partition in range(PARTITIONS)] == batches
+
+
+def test_write_back_starts_once_for_each_completed_block_of_a_segment(paused, monkeypatch):
+    blocks, segment = [], paused.log.usable().active
+    monkeypatch.setattr(wal, "WRITE_BACK_BYTES", 200)
+    monkeypatch.setattr(wal, "start_write_back", lambda _files, *block: blocks.append(block))
+    first = segment.end_position // 200
+    for _ in range(8):
+        paused.commit(batch_of(b"small"))
+    assert len(blocks) >= 2
+    assert blocks == [(200 * number, 200) for number in range(first, segment.end_position // 200)]
+
+
+def test_failed_write_back_takes_the_directory_offline(paused, monkeypatch):
+    def fail(*_):
+        raise OSError(errno.EIO, "lost")
+
+    monkeypatch.setattr(wal, "WRITE_BACK_BYTES", 1)
+    monkeypatch.setattr(wal, "start_write_back", fail)
+    paused.commit(batch_of(b"small"))
+    assert not paused.log.online
