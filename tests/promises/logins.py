@@ -3,8 +3,12 @@
 from __future__ import annotations
 
 import json
+import pickle
+from collections.abc import Iterator
+from contextlib import contextmanager
 from pathlib import Path
 
+from rivven.rights.authorizer import Subject
 from tests.conformance.bearer import put
 from tests.conformance.client import Client, fresh
 from tests.conformance.scram import SCRAM, scram_hash
@@ -18,6 +22,11 @@ from tests.shipped.plugin_packages import write_package
 
 SASL, MTLS, SASL_OVER_MTLS = "sasl_ssl", "ssl", "sasl_and_ssl"
 PASSWORD = "Pass-word 42!"
+OBSERVED = "observed"
+"""The broker records each subject that it authorizes for this topic."""
+
+PROXY, CLIENT_HOST, OUTSIDER = "127.0.0.2", "127.0.0.3", "127.0.0.4"
+"""Only the broker's allowlist has `CLIENT_HOST`, and only the listeners' own lists have `OUTSIDER`."""
 
 _PROVIDER = f"""
 from pathlib import Path
@@ -25,7 +34,10 @@ from rivven.plugins import Authenticated, Identity, Principal, Refused
 
 class Staff:
     def look_up(self, name):
-        return Identity(name) if Path(__file__).with_name(name).exists() else Refused("unknown")
+        try:
+            return Identity(name, groups=tuple(Path(__file__).with_name(name).read_text().split()))
+        except FileNotFoundError:
+            return Refused("unknown")
 
     def check_password(self, name, password):
         return self.look_up(name) if password == {PASSWORD!r} else Refused("wrong")
@@ -39,10 +51,25 @@ class Badge:
 """
 
 _START = """
-import sys
+import os, pickle, sys
 sys.path.append({staff!r})
 import rivven.features.rest.produce
 rivven.features.rest.produce.ADMISSION_SECONDS = 0  # Every body counts as slow.
+
+from rivven.identity.providers.provider_rechecks import ProviderRechecks
+from rivven.rights.authorizer_chain import AuthorizerChain
+
+async def check_all(self, original=ProviderRechecks.check_all):
+    if os.path.exists({rounds!r}):
+        await original(self)
+
+def decide(self, subject, action, original=AuthorizerChain.decide):
+    if action.resource_name == {observed!r}:
+        with open({subjects!r}, "a") as file:
+            print(pickle.dumps(subject).hex(), file=file)
+    return original(self, subject, action)
+
+ProviderRechecks.check_all, AuthorizerChain.decide = check_all, decide
 """
 
 
@@ -64,10 +91,45 @@ class Site:
         entry_points = "[rivven.password_providers]\nstaff = staff:Staff\n"
         entry_points += "[rivven.authenticators]\nBADGE = staff:Badge\n"
         self.staff = write_package(directory / "staff", "staff", _PROVIDER, entry_points)
-        """The password provider knows a user for each file in this directory."""
-        settings = {"connection.failed.authentication.delay.ms": 0}
+        """The password provider knows a user for each file in this directory, which lists its groups."""
+        settings = {
+            "connection.failed.authentication.delay.ms": 0,
+            "connections.max.reauth.ms": 3_600_000,
+            "sasl.server.max.receive.size": 65_536,
+        }
         self.broker = ShippedBroker(directory / "broker", settings=settings, extra=self._config(issuer))
-        self.broker.patch(_START.format(staff=str(self.staff)))
+        self._rounds, self._subjects = directory / "rounds", directory / "subjects"
+        self.broker.patch(
+            _START.format(
+                staff=str(self.staff),
+                rounds=str(self._rounds),
+                subjects=str(self._subjects),
+                observed=OBSERVED,
+            )
+        )
+
+    @contextmanager
+    def provider_rounds(self) -> Iterator[None]:
+        """Enables the periodic lookups. Each rechecks all sessions, which would hide a missing trigger."""
+        self._rounds.touch()
+        try:
+            yield
+        finally:
+            self._rounds.unlink()
+
+    @contextmanager
+    def expect_recheck(self, reason: str) -> Iterator[None]:
+        """The block must cause a recheck for this reason. An unrelated commit could end its sessions too."""
+        line = f"{reason}: "
+        before = self.broker.logged().count(line)
+        yield
+        self.broker.until(lambda: self.broker.logged().count(line) > before)
+
+    def take_subjects(self) -> set[Subject]:
+        """Those authorized for `OBSERVED` since the last call."""
+        lines = self._subjects.read_text().split()
+        self._subjects.write_text("")
+        return {pickle.loads(bytes.fromhex(line)) for line in lines}
 
     def serve(self, leaf: Issued) -> None:
         for path in leaf.write(self.directory, "next"):
@@ -118,7 +180,9 @@ class Site:
         asking = {**pair, "ca_path": f"{here}/clients.crt", "crl_path": f"{here}/crl.pem"}
         required = {**asking, "client_auth": "required"}
         denied = f"sha256:{self.files(self.always_denied).fingerprint}"
+        networks = "127.0.0.1/32", f"{OUTSIDER}/32"
         return {
+            "security": {"ip_allowlist": {"enabled": True, "cidrs": ["127.0.0.0/30"]}},
             "listeners": [
                 {
                     **local,
@@ -126,7 +190,7 @@ class Site:
                     "protocol": "sasl_ssl",
                     "sasl": [*SCRAM, "PLAIN", "OAUTHBEARER", "BADGE"],
                 },
-                {**local, "name": MTLS, "protocol": "ssl", "tls": required},
+                {**local, "allowed_cidrs": list(networks), "name": MTLS, "protocol": "ssl", "tls": required},
                 {
                     **local,
                     "name": SASL_OVER_MTLS,
@@ -136,7 +200,13 @@ class Site:
                 },
             ],
             "server": {"tls": pair},
-            "admin": {**local, "tls": {**asking, "client_auth": "optional"}},
+            "schema_registry": dict(local),
+            "admin": {
+                **local,
+                "allowed_cidrs": list(networks),
+                "trusted_proxies": [PROXY],
+                "tls": {**asking, "client_auth": "optional"},
+            },
             "rest": {**local, "enabled": True},
             "auth": {
                 **QUICK_DECOYS["auth"],
@@ -144,6 +214,6 @@ class Site:
                 "mtls_mapping": {"type": "common_name", "prefix": "x509:"},
                 "mtls": {"denied": [denied], "denied_file": f"{here}/denied"},
                 "password_provider": {"name": "staff", "prefix": "staff:", "recheck_secs": 1},
-                "oidc": {"issuers": [issuer.settings(prefix="sso:")]},
+                "oidc": {"issuers": [issuer.settings(prefix="sso:", groups_claim="groups")]},
             },
         }

@@ -6,6 +6,7 @@ Unit tests cover what each check decides. These tests fail if a check is not cal
 from __future__ import annotations
 
 import http.client
+import ssl
 import time
 from collections.abc import Iterator
 from contextlib import ExitStack, closing
@@ -14,11 +15,15 @@ from typing import Any
 
 import pytest
 from cryptography import x509
+from msgspec import msgpack
 
 from rivven.errors import ErrorCode
+from rivven.http.relay.relayed_requests import DataCall, KafkaCall
 from rivven.peers.certificates import node_name
 from rivven.protocol import messages as m
 from rivven.protocol.api import ApiKey
+from rivven.rights.authorizer import Subject
+from rivven.types import Operation, Principal, ResourceType
 from tests.conformance import bearer, delegation
 from tests.conformance.client import Client, batch, fresh
 from tests.conformance.live import is_refused
@@ -27,7 +32,17 @@ from tests.conformance.tls_peers import served_by
 from tests.conformance.web import Web
 from tests.conformance.wire import TIMEOUT_S, Closed, Refused
 from tests.console.visitor import Visitor
-from tests.promises.logins import MTLS, PASSWORD, SASL, SASL_OVER_MTLS, Site
+from tests.promises.logins import (
+    CLIENT_HOST,
+    MTLS,
+    OBSERVED,
+    OUTSIDER,
+    PASSWORD,
+    PROXY,
+    SASL,
+    SASL_OVER_MTLS,
+    Site,
+)
 from tests.shipped.client_certificates import ClientFiles
 from tests.shipped.connection import Account
 
@@ -89,11 +104,15 @@ def rest(site: Site, web: Web) -> Web:
 
 
 def https(
-    site: Site, listener: str, files: ClientFiles | None = None
+    site: Site, listener: str, files: ClientFiles | None = None, source: str = "127.0.0.1"
 ) -> closing[http.client.HTTPSConnection]:
     context = site.connection().with_certificate(files).ssl_context()
     port = site.port(listener)
-    return closing(http.client.HTTPSConnection("localhost", port, context=context, timeout=TIMEOUT_S))
+    return closing(
+        http.client.HTTPSConnection(
+            "localhost", port, context=context, timeout=TIMEOUT_S, source_address=(source, 0)
+        )
+    )
 
 
 def status_on(connection: http.client.HTTPSConnection, path: str, **headers: str) -> int:
@@ -151,6 +170,87 @@ def test_listener_refuses_a_mechanism_that_only_another_listener_offers(site):
     assert caught.value.code == ErrorCode.UNSUPPORTED_SASL_MECHANISM
 
 
+@pytest.mark.parametrize("listener", [SASL, MTLS, "admin", "rest", "schema_registry"])
+def test_listener_admits_only_addresses_on_both_the_brokers_list_and_its_own(site, keep, listener):
+    def is_admitted(source: str) -> bool:
+        connection = keep(https(site, listener, files, source))
+        try:
+            connection.connect()
+        except (ConnectionError, ssl.SSLEOFError, ssl.SSLZeroReturnError):
+            return False
+        return True
+
+    files = site.files(site.clients.issue("shop"))
+    assert is_admitted("127.0.0.1")
+    assert is_admitted(CLIENT_HOST) is (listener not in (MTLS, "admin"))
+    assert not is_admitted(OUTSIDER)
+
+
+@pytest.mark.parametrize(
+    ("listener", "path"),
+    [
+        ("admin", WHOAMI),
+        ("admin", "/rest/topics/any/records"),
+        ("rest", "/topics/any/records"),
+        ("schema_registry", "/subjects"),
+    ],
+)
+def test_http_listener_checks_the_host_header_and_believes_only_its_proxy(site, keep, listener, path):
+    def status(source: str, **headers: str) -> int:
+        return status_on(keep(https(site, listener, source=source)), path, **headers)
+
+    assert status("127.0.0.1", Host="other.example") == 421
+    assert status("127.0.0.1", **{"X-Forwarded-For": OUTSIDER}) == 401
+    assert status(PROXY, **{"X-Forwarded-For": "127.0.0.1"}) == 401
+    assert status(PROXY, **{"X-Forwarded-For": OUTSIDER}) == 403
+
+
+def test_listener_has_the_configured_login_lifetime_and_frame_limit(site, admin, keep):
+    assert 0 < admin.session_lifetime_ms <= 3_600_000
+    client = keep(Client(site.connection(), login=False))
+    client.call(ApiKey.SASL_HANDSHAKE, 1, m.SaslHandshakeRequest(mechanism="PLAIN"))
+    with pytest.raises((Closed, OSError)):
+        client.token(bytes(65_537))
+
+
+def test_authorizers_get_the_whole_identity_on_every_path(site, admin, issuer, keep):
+    admin.produced(admin.create_topic(OBSERVED), b"value")
+    admin.allow("sso:olga", Operation.ALL, ResourceType.TOPIC, OBSERVED)
+    jwt, groups = issuer.token("olga", groups=["ops"]), ("sso:ops",)
+    scope = f"topic:{OBSERVED}:consume", f"topic:{OBSERVED}:produce"
+    token = new_token(site.web.with_token(jwt), scope=scope)
+    user = Subject(Principal("User", "sso:olga"), "127.0.0.1", tls=True)
+    subjects = {
+        jwt: replace(user, groups=groups),
+        token["token"]: replace(user, scope=scope, token_id=token["info"]["id"], owner_groups=(groups,)),
+    }
+
+    def seen() -> set[Subject]:
+        return {replace(each, client_id="") for each in site.take_subjects()}
+
+    site.take_subjects()
+    for secret, subject in subjects.items():
+        keep(token_client(site, {"token": secret}, "OAUTHBEARER")).produced(OBSERVED, b"value")
+        assert seen() == {replace(subject, listener=SASL, mechanism="OAUTHBEARER")}
+        web = site.web.with_token(secret)
+        for listener, caller, *request in (
+            ("admin", web, "GET", f"/v1/topics/{OBSERVED}"),
+            ("admin", Visitor(web), "POST", f"/topics/{OBSERVED}/search"),
+            ("rest", rest(site, web), "POST", f"/topics/{OBSERVED}/records", b"value"),
+            ("rest", rest(site, web), "GET", f"/topics/{OBSERVED}/records?from=earliest"),
+        ):
+            assert caller.ask(*request).status == 200
+            assert seen() == {replace(subject, listener=listener, mechanism="BEARER")}, request
+
+
+def test_request_that_is_forwarded_to_another_node_keeps_the_whole_identity():
+    user = Principal("User", "ann", "acme/prod")
+    subject = Subject(user, "192.0.2.1", "rest", ("a",), "BEARER", True, "app", (), "token", (("b",),))
+    for call in KafkaCall(subject, "1", b""), DataCall(subject, "1", b"", "orders", False):
+        received = msgpack.decode(msgpack.encode(call), type=type(call)).subject
+        assert (received, received.session_key) == (subject, subject.session_key)
+
+
 @pytest.mark.parametrize("handshake", [0, 1])
 @pytest.mark.parametrize("mechanism", [*SCRAM, "PLAIN"])
 def test_wrong_password_closes_the_connection(site, keep, mechanism, handshake):
@@ -200,7 +300,8 @@ def test_user_removed_from_a_group_loses_its_sessions_and_those_of_its_tokens(si
 def test_user_removed_from_the_users_file_loses_its_session(site, keep):
     kept, removed = (keep(site.client(Account(name, PASSWORD))) for name in ("kept", "removed"))
     token = new_token(site.web.as_user(Account("removed", PASSWORD)))
-    site.write_users("kept")
+    with site.expect_recheck("the users file changed"):
+        site.write_users("kept")
     assert removed.is_closed()
     assert bearer.works(kept)
     site.write_users("kept", removed="a namesake's password")
@@ -236,8 +337,17 @@ def test_user_whom_the_password_provider_drops_loses_its_session_and_tokens(site
     clients = [keep(site.client(account, "PLAIN")), keep(token_client(site, token))]
     assert site.web.as_user(Account("leaver", "wrong")).get(WHOAMI).status == 401
     (site.staff / "leaver").unlink()
-    assert all(client.is_closed() for client in clients)
+    with site.provider_rounds():
+        assert all(client.is_closed() for client in clients)
     assert_token_is_refused(site, token)
+
+
+def test_user_whose_groups_the_password_provider_changes_loses_its_session(site, keep):
+    (site.staff / "mover").write_text("ops")
+    client = keep(site.client(Account("mover", PASSWORD), "PLAIN"))
+    with site.provider_rounds(), site.expect_recheck("the password provider has changed a user"):
+        (site.staff / "mover").write_text("")
+    assert client.is_closed()
 
 
 def test_revoked_jwt_loses_its_session_and_tokens(site, issuer, keep):
@@ -367,7 +477,8 @@ def test_revoked_certificate_loses_its_sessions_and_tokens(site, keep, how):
     clients = [*map(keep, certificate_clients(site, files)), keep(token_client(site, token))]
     clients.append(keep(delegation.logged_in(site.connection(), delegation.made(clients[0]))))
     if how == "denied_file":
-        site.deny(f"sha256:{files.fingerprint}")
+        with site.expect_recheck("denied changed"):
+            site.deny(f"sha256:{files.fingerprint}")
     else:
         by_serial = {"value": files.serial, "issuer": "CN=clients"}
         facts = by_serial if how == "certificate-serial" else {"value": files.fingerprint}
@@ -413,10 +524,11 @@ def test_reloaded_trust_closes_and_refuses_a_certificate_on_every_listener(site,
     assert (status_on(of_admin, WHOAMI), status_on(of_rest, "/topics/any/records")) == (200, 403)
     closed = "closed a connection to the "
     closed_before = site.broker.logged().count(closed)
-    if file == "crl_path":
-        site.publish_crl(issued)
-    else:
-        site.trust(site.clients)
+    with site.expect_recheck(f"{file} changed"):
+        if file == "crl_path":
+            site.publish_crl(issued)
+        else:
+            site.trust(site.clients)
     assert all(client.is_closed() for client in clients)
     site.broker.until(lambda: site.broker.logged().count(closed) == closed_before + 2)
     assert_certificate_is_refused(site, files)

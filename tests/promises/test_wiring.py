@@ -36,8 +36,14 @@ def run():
 def s(tmp_path_factory, run):
     shipped = ShippedBroker(tmp_path_factory.mktemp("wiring"), protocols=("sasl_plaintext",))
     shipped.make_first_credential()
+    roles = shipped.directory / "roles.yaml"
+    roles.write_text("roles: {}")
     shipped.change(
-        authorization={"super_users": ["User:admin"], "allow_everyone_if_no_acl_found": True},
+        authorization={
+            "super_users": ["User:admin"],
+            "allow_everyone_if_no_acl_found": True,
+            "rbac": {"file": str(roles)},
+        },
         storage=encryption(),
     )
 
@@ -84,6 +90,25 @@ def test_allow_everyone_if_no_acl_found_opens_only_the_roots_topics_without_an_a
     assert not run(bob_reads(run(new_namespace(s, "closed"))))
     run(allow_bob())
     assert not run(ann_reads())
+
+
+def test_each_source_of_identities_requests_a_recheck_of_the_sessions(s, run, monkeypatch):
+    run(new_namespace(s, "signed"))
+    requests = []
+    monkeypatch.setattr(s.sessions, "recheck_soon", requests.append)
+    for source, callbacks in {
+        "departed users": [s.departures.recheck_sessions],
+        "owners of tokens": [s.tokens.owners._recheck_sessions],
+        "signing secret": [s.signing_secret.changed],
+        "issuers": s.oidc.issuers.on_change,
+    }.items():
+        for callback in callbacks:
+            callback()
+        assert requests, source
+        requests.clear()
+    monkeypatch.setattr(s.departures, "recheck_sessions", lambda: None)  # It follows the roles file too.
+    s.config.authorization.rbac.file.write_text("roles: {} # changed")
+    run(until(lambda: requests))
 
 
 def test_failed_sync_of_a_cleaner_reaches_the_data_directory(s, monkeypatch):
