@@ -6,6 +6,7 @@ from random import Random
 
 import pytest
 
+from rivven.config.audit import EVENT_NAMES
 from rivven.errors import ErrorCode
 from rivven.protocol import messages as m
 from rivven.protocol.api import APIS, ApiKey
@@ -43,7 +44,9 @@ def site(tmp_path_factory):
         "rbac": {"file": str(site.write("roles.yaml", {"roles": {}}))},
         "cedar": {"policy_dir": str(site.write("policies/base.cedar", POLICIES).parent)},
     }
-    site.broker.change(authorization=authorization, **QUICK_DECOYS)
+    # Otherwise each of the many changes of ACLs waits for the audit file.
+    audit = {"events": [name for name in EVENT_NAMES if not name.startswith("acl")]}
+    site.broker.change(authorization=authorization, audit=audit, **QUICK_DECOYS)
     with site.issuer, site.broker.unharmed() as broker:
         site.admin = Session(broker, Secret(SCRAM, broker.admin))
         with closing(site.admin):
@@ -160,10 +163,20 @@ def test_no_route_names_what_the_user_may_not_describe(site, user, hidden):
 
 def test_transactional_produce_needs_its_transactional_id_each_time(user):
     topic, producer = "payroll-out", Transactional(user.kafka)
-    user.set_acls(EVERYTHING)
+    user.set_acls([f"write topic:{topic}", f"write transactional-id:{producer.name}"])
     assert (producer.init(), producer.send(topic, b"v"), producer.send(topic, b"v")) == (0, 0, 0)
     user.set_acls(EVERYTHING, [f"write transactional-id:{producer.name}"])
     assert producer.produce(topic, b"v") == ErrorCode.TRANSACTIONAL_ID_AUTHORIZATION_FAILED
+
+
+def test_idempotent_producer_needs_idempotent_write_or_write_on_some_topic(user):
+    request = m.InitProducerIdRequest(transactional_id=None)
+    rights = ["idempotent-write cluster", "write topic:*"]
+    for right in rights:
+        user.set_acls([right])
+        assert call(user, ApiKey.INIT_PRODUCER_ID, request).error_code == ErrorCode.NONE
+    user.set_acls(EVERYTHING, rights)
+    assert call(user, ApiKey.INIT_PRODUCER_ID, request).error_code == ErrorCode.CLUSTER_AUTHORIZATION_FAILED
 
 
 def test_changes_of_a_stored_role_apply_to_open_connections(site, user):

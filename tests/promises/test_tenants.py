@@ -1,7 +1,7 @@
 """A login reaches only its own namespace, on every path. `tests/features/tenants` has the long sweeps."""
 
 import ssl
-from contextlib import closing
+from contextlib import closing, suppress
 from dataclasses import replace
 from types import SimpleNamespace
 
@@ -12,7 +12,7 @@ from rivven.features.bridges.serving.share_groups import SHARE_GROUPS_KEY
 from rivven.protocol import messages as m
 from rivven.protocol.api import ApiKey
 from rivven.types import CLUSTER_NAME, Operation, ResourceType
-from tests.conformance import sharing
+from tests.conformance import delegation, sharing
 from tests.conformance.client import Client, batch, fetch_request, fresh, read_all
 from tests.conformance.member import Member
 from tests.conformance.sharing import ask
@@ -23,6 +23,7 @@ from tests.features.bridges.sites import told_to_bridge
 from tests.features.tenants import exchanging
 from tests.features.tenants.clients import alter
 from tests.promises.neighbours import AUTH, PLAIN, Caller, callers, small_broker
+from tests.promises.rights import add_acls
 from tests.shipped.connection import Account, Connection
 from tests.shipped.tenants import make_tenant
 from tests.shipped.waiting import until
@@ -260,6 +261,18 @@ def test_removed_acl_applies_at_once_while_there_are_tenants(admins, realm):
     assert reader.kafka.fetch("orders", 0).error_code == DENIED
 
 
+@pytest.mark.parametrize("realm", ["", "acme/prod"])
+def test_topic_is_created_by_its_first_use_only_with_create(admins, realm):
+    admin, topic = admins[realm], fresh()
+    user = admin.new_user()
+    add_acls(admin, f"User:{user.name}", ["all topic:*", "all cluster"], ["create topic:*", "create cluster"])
+    assert user.kafka.metadata(topic, auto_create=True).topics[0].error_code == DENIED
+    admin.kafka.revoke_all(user.name)
+    add_acls(admin, f"User:{user.name}", [f"describe topic:{topic}", f"create topic:{topic}"])
+    user.kafka.metadata(topic, auto_create=True)
+    assert admin.kafka.delete_topic(topic) == 0
+
+
 def test_removed_role_or_user_of_a_tenant_applies_at_once_in_its_namespaces(acme):
     reader, members = acme.new_user(), "/v1/tenants/acme/roles/consumer/members"
     acme.do("POST", members, {"members": [f"user:{reader.name}"]})
@@ -359,6 +372,17 @@ def test_token_is_valid_only_in_its_namespace(broker, admins, make):
     assert web.get("/v1/tenants/acme/namespaces/prod/topics").status in (401, 403)
     assert web.get("/v1/users").status == 403
     assert [realm for realm in admins if realm and exchanging.accepted(broker, token, realm)] == ["acme/dev"]
+
+
+def test_bound_listener_admits_only_the_delegation_tokens_of_its_namespace(broker, admins):
+    bound = Connection(broker.ready["listeners"]["bound"], broker.pki.ca)
+    admitted = []
+    for realm, admin in admins.items():
+        with Client(broker.connection("sasl_ssl", admin.account)) as client:
+            token = delegation.made(client)
+        with suppress(Refused), delegation.logged_in(bound, token, "SCRAM-SHA-256"):
+            admitted.append(realm)
+    assert admitted == ["acme/prod"]
 
 
 def test_token_as_a_password_selects_no_other_namespace(broker, admins):

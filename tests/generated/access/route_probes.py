@@ -22,6 +22,7 @@ _PARAMETERS = {"tenant": TENANT, "namespace": "prod", "node": "1", "version": "1
 
 _ADMINISTERS = "describe cluster & alter cluster"
 _INVALID = {"unknown": 1}
+_CHEAP_QUERIES = {"GET /v1/cluster/restart-check": "check=latest"}
 
 _OPEN = {
     *("GET /console/api/me", "GET /registry", "POST /registry", "GET /registry/schemas/types"),
@@ -85,7 +86,8 @@ def _of_the_manual():
         parameters = {} if reads else dict.fromkeys(re.findall(r"\{(\w+)\}", key), name)
         if where == "tenant":
             parameters["tenant"] = TENANT
-        yield route(key, f"{operation} {resource}", None if reads else _INVALID, where=where, **parameters)
+        body, query = None if reads else _INVALID, _CHEAP_QUERIES.get(key, "")
+        yield route(key, f"{operation} {resource}", body, query=query, where=where, **parameters)
 
 
 def _of_data():
