@@ -164,6 +164,7 @@ def _many(bench: Bench, seconds: float) -> Turn:
             time.sleep(seconds)
             figures["records"] = CLIENTS * CLIENT_RATE * seconds
         figures |= _of_producers([producer() for producer in producers], CLIENTS * CLIENT_RATE)
+        figures["cost"] *= 100 / figures["kept_up"]  # A side that fell behind has served fewer records.
         tools.produce(broker, topic, CLIENTS * (wanted + POLL_RECORDS), -1, 2, settings=["linger.ms=200"])()
         for consumer in consumers:
             _require_read(consumer().records, wanted)
