@@ -62,3 +62,4 @@ nav:
       - adr/0036-password-providers.md
       - adr/0037-names-and-leavers.md
       - adr/0038-findings.md
+      - adr/0039-compaction.md

@@ -83,7 +83,11 @@ NO_CARGO = (
 )
 
 # Compiled by the installation of the project where there is a compiler.
-NATIVE_SOURCE = "rivven/records/native.c"
+NATIVE_SOURCES = [
+    "rivven/records/native.c",
+    "rivven/records/native_blake2b.c",
+    "rivven/records/native_compaction.c",
+]
 
 # The project's distribution was called `rivven` once; it may still be in an environment.
 FORMER_NAME = "rivven-*.dist-info"
@@ -142,7 +146,7 @@ def check_python():
 def digest(names):
     """What the installed state depends on: locks, the project's metadata, what is compiled, this file."""
     hashed = hashlib.sha256(sys.version.encode())
-    for name in [*names, "pyproject.toml", "tools/environment.py", "tools/native.py", NATIVE_SOURCE]:
+    for name in [*names, "pyproject.toml", "tools/environment.py", "tools/native.py", *NATIVE_SOURCES]:
         with open(os.path.join(ROOT, name), "rb") as stream:
             hashed.update(stream.read())
     return hashed.hexdigest()

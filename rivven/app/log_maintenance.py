@@ -76,14 +76,14 @@ def start_compaction(s: Services) -> Compactor:
 
     compactor = Compactor(
         logs=compactable,
-        workers=s.cleaners,
+        workers=s.compaction_workers,
         files=s.storage.files,
         keys=s.storage.topic_keys,
         claims=s.rewritten_now,
         clock=s.clock,
         dedupe_buffer_bytes=setting("log.cleaner.dedupe.buffer.size"),
         backoff_ms=setting("log.cleaner.backoff.ms"),
-        quick_workers=s.quick_cleaners,
+        quick_workers=s.cleaners,
     )
 
     def on_commit(_events: object) -> None:
@@ -93,6 +93,7 @@ def start_compaction(s: Services) -> Compactor:
     s.metadata.on_commit(on_commit)
     totals = compactor.totals
     s.metrics.watch_compaction({name: partial(getattr, totals, name) for name in COMPACTION_TOTALS})
+    s.metrics.watch_uncompacted(compactor.backlog.uncompacted_bytes)
     s.tasks.spawn(compactor.run(), "compaction")
     return compactor
 

@@ -141,10 +141,9 @@ class Services:
         self.client_workers = pool(CLIENT_PROCESSES_MAX)
         self.console_workers = build_console_workers(metrics.worker_start_failed)
         self.storage = Storage(config, clock, metrics, self.client_workers)
-        self.cleaners, self.quick_cleaners = (
-            pool(job_seconds_max=JOB_SECONDS_MAX, niceness=NICENESS, sync_failed=self.storage.sync_failed)
-            for _ in range(2)
-        )
+        log_pool = partial(pool, job_seconds_max=JOB_SECONDS_MAX, sync_failed=self.storage.sync_failed)
+        self.cleaners = log_pool(niceness=NICENESS)
+        self.compaction_workers = log_pool()
         self.rewritten_now: set[PartitionById] = set()
         """Partitions whose segments are being replaced by compaction or re-encryption."""
         self.auditing = Auditing(config, self.storage.files, clock, metrics)
@@ -164,7 +163,7 @@ class Services:
         """Whether the broker is serving: true from the end of its start until its shutdown begins."""
         self._stops: dict[Stage, list[Stop]] = {stage: [] for stage in Stage}
         self.on_stop(Stage.UPLOADS, self.tasks.cancel_all)
-        workers = self.quick_cleaners, self.cleaners, self.client_workers
+        workers = self.compaction_workers, self.cleaners, self.client_workers
         for part in (self.client_metrics, self.tracing, self.storage, *workers, self.auditing):
             if part is not None:
                 self.on_stop(Stage.DATA, part.close)

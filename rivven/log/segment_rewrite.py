@@ -15,6 +15,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 from dataclasses import dataclass, field
+from functools import partial
 from typing import NamedTuple
 
 from rivven.errors import CorruptMessage, StorageFailed
@@ -31,7 +32,7 @@ from rivven.log.encryption.sealing import (
     parse_frame,
     parse_segment_header,
 )
-from rivven.log.files import Buffer, File
+from rivven.log.files import File
 from rivven.log.segment_scan import Hole, skip_holes
 from rivven.records.batch import HEADER_BYTES, BatchHeader, CorruptBatch, crc_matches, parse_header
 
@@ -39,10 +40,7 @@ READ_BYTES = 4 * 1024 * 1024
 """Bytes per read: enough to amortize system calls, yet small compared with a compaction's key map."""
 
 WRITE_BYTES = 4 * 1024 * 1024
-WRITE_BUFFERS = 512
-"""Batches are collected until there are this many, or `WRITE_BYTES`, and then written with one call. The
-kernel takes at most 1024 buffers.
-"""
+"""Batches are collected up to this size, and then written and synced."""
 
 POSITION_MAX = 2**31 - 1
 """Largest position in a segment that its index can hold."""
@@ -81,6 +79,9 @@ class Read(NamedTuple):
     next_position: int
 
 
+_new_read = partial(tuple.__new__, Read)  # Its constructor is Python code.
+
+
 def read_batches(file: File, source: SourceSegment, position: int = 0) -> Iterator[Read]:
     """Yield a segment's batches from `position` on, each checked, and decrypted if it is sealed.
 
@@ -109,7 +110,7 @@ def read_batches(file: File, source: SourceSegment, position: int = 0) -> Iterat
         except (CorruptBatch, FrameRefused) as error:
             raise CorruptMessage(f"{source.path} at position {position}: {error.message}") from None
         position += size
-        yield Read(batch, header, position)
+        yield _new_read((batch, header, position))
 
 
 def batches_in(
@@ -182,25 +183,25 @@ class SegmentWriter:
         self._file = file
         self._seal = seal
         self._position = position
-        self._waiting: list[Buffer] = []
-        self._waiting_bytes = 0
+        self._waiting = bytearray()
+        """A copy, because a view of a small batch would keep all of its read window in memory."""
 
     def add(self, batch: memoryview | bytearray) -> None:
         """Append one batch. The first batch of a sealed segment is preceded by the segment header.
 
         Raises StorageFailed if the position is too large for an index, and OSError.
         """
-        if self._seal is not None and self._position + self._waiting_bytes == 0:
-            self._put(self._seal.header.encode())
-        position = self._position + self._waiting_bytes
+        if self._seal is not None and self._position + len(self._waiting) == 0:
+            self._waiting += self._seal.header.encode()
+        position = self._position + len(self._waiting)
         if position > POSITION_MAX:
             raise StorageFailed("the rewritten segment is too large for its index")
         if self._seal is None:
-            self._put(batch)
+            self._waiting += batch
         else:
             header, sealer = self._seal
-            self._put(sealing.seal_batch(sealer, header, position, memoryview(batch)))
-        if self._waiting_bytes >= WRITE_BYTES or len(self._waiting) >= WRITE_BUFFERS:
+            self._waiting += sealing.seal_batch(sealer, header, position, memoryview(batch))
+        if len(self._waiting) >= WRITE_BYTES:
             self._flush()
 
     def finish(self) -> int:
@@ -208,24 +209,11 @@ class SegmentWriter:
         self._flush()
         return self._position
 
-    def _put(self, stored: Buffer) -> None:
-        self._waiting.append(stored)
-        self._waiting_bytes += len(stored)
-
     def _flush(self) -> None:
-        waiting, self._waiting, self._waiting_bytes = self._waiting, [], 0
+        waiting, self._waiting = memoryview(self._waiting), bytearray()
         while waiting:
-            written = self._file.write(waiting, self._position)
+            written = self._file.write([waiting], self._position)
             self._position += written
-            waiting = _unwritten_rest(waiting, written)
+            waiting = waiting[written:]
         # Sync in small steps, because one sync of a gigabyte would hold up the broker's commits.
         self._file.sync()
-
-
-def _unwritten_rest(buffers: list[Buffer], written: int) -> list[Buffer]:
-    """What is left to write after a write that may have been short."""
-    for index, buffer in enumerate(buffers):
-        if written < len(buffer):
-            return [memoryview(buffer)[written:], *buffers[index + 1 :]]
-        written -= len(buffer)
-    return []

@@ -5,6 +5,7 @@
 #define Py_LIMITED_API 0x030B0000 /* one file for Python 3.11 and later */
 #include <Python.h>
 #include <stdint.h>
+#include <string.h>
 
 #define LOOK_CLOSER (-2)
 #define RECORD_BYTES_MIN 6 /* without its length */
@@ -246,7 +247,14 @@ static PyObject *uncleared(PyObject *module, PyObject *argument)
     return NULL;
 }
 
+#include "native_blake2b.c"
+#include "native_compaction.c"
+
 static PyMethodDef methods[] = {
+    {"copy_entries", copy_entries, METH_VARARGS, NULL},
+    {"map_records", map_records, METH_VARARGS, NULL},
+    {"select_records", select_records, METH_VARARGS, NULL},
+    {"rebase_timestamps", rebase_timestamps, METH_VARARGS, NULL},
     {"uncleared", uncleared, METH_O, NULL},
     {"largest_timestamp", (PyCFunction)(void (*)(void))largest_timestamp, METH_FASTCALL, NULL},
     {"ordinary_headers", (PyCFunction)(void (*)(void))ordinary_headers, METH_FASTCALL, NULL},

@@ -29,3 +29,19 @@ def largest_timestamp(
 
 def uncleared(size: int, /) -> bytearray:
     """A buffer with whatever its memory held before."""
+
+def copy_entries(table: Buffer, entries: Buffer, /) -> None:
+    """Inserts the entries of a part of one key map's table into another table."""
+
+def map_records(
+    body: Buffer, header: tuple[int, ...], table: Buffer, secret: bytes, first_offset: int, room: int, /
+) -> tuple[int, int | None] | None:
+    """Adds at most `room` keys. Returns their number, and the offset of the first that did not fit."""
+
+def select_records(
+    body: Buffer, header: tuple[int, ...], table: Buffer, secret: bytes, horizon_passed: bool, /
+) -> tuple[bytearray, int, int, bool, int] | None:
+    """The fields of `record_loops.Selection`."""
+
+def rebase_timestamps(body: Buffer, header: tuple[int, ...], base_timestamp: int, /) -> bytearray | None:
+    """The records with timestamp deltas that count from `base_timestamp`."""

@@ -134,6 +134,10 @@ class StorageMetrics(Registry):
         for name, source in sources.items():
             self._compaction[name].source = source
 
+    def watch_uncompacted(self, size: Callable[[], float]) -> None:
+        """Sets the function that supplies the metric of the bytes that wait for compaction."""
+        self._uncompacted.source = size
+
     def keys_counted(
         self,
         keks: Mapping[str, int],
@@ -285,6 +289,10 @@ class StorageMetrics(Registry):
             "rivven_worker_start_failures_total",
             "Worker processes that could not start; compaction and lookups by time need them.",
         ).labelled()
+        self._uncompacted = self._read_gauge(
+            "rivven_uncompacted_bytes",
+            "Bytes of closed segments that compaction can reach and has not compacted.",
+        )
         self._checked = self._read_counter(
             "rivven_checked_bytes_total", "Bytes of segments that the background check has read."
         )

@@ -90,6 +90,7 @@ RULES = (
             "rivven_shared.clock": "is the place",
             "rivven.ldap.provider": "a plug-in gets no Clock; it only passes the date to a pure function",
             "rivven.ldap.transport": "a plug-in gets no Clock; deadlines of a blocking socket",
+            "rivven.log.compaction.jobs": "a worker process has no Clock; it bounds its own job",
             "rivven.telemetry.loop_stalls": "its thread measures the loop itself",
             "rivven.testing.broker": "waits for another process, in tests",
             "rivven_cli.*": "a process of seconds, driven by its user",

@@ -130,14 +130,24 @@ def test_one_user_cannot_take_all_fetch_sessions(admin, greedy):
 
 @pytest.mark.nightly
 @pytest.mark.skipif(not has_native_checks(), reason=NO_COMPILER)
-def test_slow_compaction_of_one_topic_does_not_delay_other_topics(broker, admin, greedy):
+def test_slow_compaction_of_one_topic_does_not_delay_other_topics(broker, admin, greedy, held):
     settings = {"cleanup.policy": "compact", "segment.ms": "1", "min.cleanable.dirty.ratio": "0"}
     slow, other = admin.create_topic(**settings), admin.create_topic(**settings)
     with Client(greedy) as client:
         request = produce_request(slow, many_headers(30_000_000))
         for _ in range(5):
             assert client.call(ApiKey.PRODUCE, 9, request).responses[0].partition_responses[0].error_code == 0
-    until(lambda: "takes long" in broker.logged())
+
+    def stop_the_worker_in_its_rewrite():
+        for pid in workers_of(broker):
+            os.kill(pid, signal.SIGSTOP)
+            if any(os.path.realpath(file).endswith(".cleaned") for file in Path(f"/proc/{pid}/fd").iterdir()):
+                return pid
+            os.kill(pid, signal.SIGCONT)
+        admin.call(ApiKey.PRODUCE, 9, request)  # So another pass follows.
+        return None
+
+    held.callback(os.kill, until(stop_the_worker_in_its_rewrite), signal.SIGCONT)
     admin.produced(other, b"old", b"new")
     until(lambda: admin.produced(other, b"later") and b"old" not in admin.values(other))
     assert admin.delete_topic(slow) == 0

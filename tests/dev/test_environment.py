@@ -279,7 +279,8 @@ def small_project(directory: Path) -> Path:
     for name in ("tools", "rivven_cli", "rivven_client", "rivven_connect", "rivven_keys", "rivven_shared"):
         shutil.copytree(ROOT / name, directory / name, ignore=shutil.ignore_patterns("__pycache__"))
     (directory / "rivven" / "records").mkdir(parents=True)
-    for name in ("rivven/__init__.py", "rivven/records/native.c", "pyproject.toml", "README.md", "LICENSE"):
+    sources = [path.relative_to(ROOT) for path in ROOT.glob("rivven/records/*.c")]
+    for name in ("rivven/__init__.py", *sources, "pyproject.toml", "README.md", "LICENSE"):
         shutil.copy(ROOT / name, directory / name)
     (directory / "requirements").mkdir()
     shutil.copy(ROOT / "requirements/build.lock", directory / "requirements")

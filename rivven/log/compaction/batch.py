@@ -26,18 +26,21 @@ from enum import Enum
 from typing import NamedTuple
 
 from rivven.log.compaction.key_map import KeyMap
+from rivven.log.compaction.record_loops import Selection, rebase_timestamps, select_records
 from rivven.records.batch import (
     CODEC_MASK,
     DELETE_HORIZON,
     HEADER_BYTES,
+    NO_TIMESTAMP,
     BatchHeader,
     RecordsUnreadable,
     assemble_batch,
     batch_body,
     batch_spans,
+    decompressed_view,
 )
 from rivven.records.compression import INFLATE_BYTES_MAX, compress_like
-from rivven.records.record import RecordSpan, write_record_tail
+from rivven.records.record import RecordSpan
 from rivven.records.stored_timestamps import with_true_timestamp
 
 HORIZON_MS_MAX = 2**62
@@ -77,8 +80,10 @@ class CleaningRules:
 
     def horizon_passed(self, header: BatchHeader) -> bool:
         horizon = header.delete_horizon_ms
+        if horizon is None or self.now_ms < horizon:
+            return False
         young = 0 <= self.now_ms - header.max_timestamp < self.delete_retention_ms - SKEW_MS
-        return horizon is not None and self.now_ms >= horizon and not young
+        return not young
 
 
 class Kept(Enum):
@@ -111,20 +116,23 @@ def clean_batch(batch: memoryview, header: BatchHeader, rules: CleaningRules, ne
         stays = needed or header.last_offset >= rules.end_offset
         return _UNCHANGED if stays else Cleaned(Kept.DROPPED)
     try:
-        body = batch_body(batch, 0, header, rules.inflate_limit)
-        chosen = _select_records(header, body, rules)
+        body = decompressed_view(batch, 0, header, rules.inflate_limit)
+        chosen = select_records(body, header, rules.key_map, rules.horizon_passed(header))
     except RecordsUnreadable:
         return Cleaned(Kept.UNREADABLE)
     fully_mapped = header.last_offset < rules.end_offset
     starts_horizon = chosen.has_tombstones and fully_mapped and rules.sets_horizon(header)
     removed = header.record_count - chosen.kept
     if not removed and not starts_horizon:
+        largest = header.base_timestamp + chosen.timestamp_delta_max
+        if header.max_timestamp == max(largest, NO_TIMESTAMP) or header.log_append_time:
+            return _UNCHANGED
         return _with_correct_header(batch, header)
     if not chosen.kept:
         empty = without_records(header) if needed else None
         return Cleaned(Kept.EMPTIED if empty else Kept.DROPPED, empty, removed, chosen.expired)
     horizon = rules.new_horizon if starts_horizon else None
-    return Cleaned(Kept.REWRITTEN, _rewrite(batch, header, body, chosen, horizon), removed, chosen.expired)
+    return Cleaned(Kept.REWRITTEN, _rewrite(batch, header, chosen, horizon), removed, chosen.expired)
 
 
 def clean_aborted(header: BatchHeader, needed: bool) -> Cleaned:
@@ -149,53 +157,14 @@ def clean_marker(batch: memoryview, header: BatchHeader, rules: CleaningRules, n
     if not rules.sets_horizon(header):
         return Cleaned(Kept.DROPPED) if rules.horizon_passed(header) else _UNCHANGED
     # The marker's only record stays, and its batch gets a delete horizon.
-    chosen = _Chosen(flags=bytearray([1]), kept=1, timestamp_delta_max=0)
-    body = batch_body(batch, 0, header)
-    return Cleaned(Kept.REWRITTEN, _rewrite(batch, header, body, chosen, rules.new_horizon))
+    chosen = Selection(batch_body(batch, 0, header), kept=1, timestamp_delta_max=0)
+    return Cleaned(Kept.REWRITTEN, _rewrite(batch, header, chosen, rules.new_horizon))
 
 
 def _with_correct_header(batch: memoryview, header: BatchHeader) -> Cleaned:
     """Keep all records, and correct the header if its largest timestamp is wrong."""
     right = with_true_timestamp(batch, header)
     return _UNCHANGED if right is None else Cleaned(Kept.REWRITTEN, right)
-
-
-class _Chosen(NamedTuple):
-    """The records that compaction keeps, with their count, largest timestamp delta and tombstones.
-
-    Each record takes a flag of one byte, because a batch may hold millions.
-    """
-
-    flags: bytearray
-    """For each record of the batch, 1 if it stays and 0 if it is removed."""
-    kept: int
-    timestamp_delta_max: int
-    has_tombstones: bool = False
-    expired: int = 0
-    """The number of tombstones that are removed because their delete horizon has passed."""
-
-
-def _select_records(header: BatchHeader, body: bytes, rules: CleaningRules) -> _Chosen:
-    expired = rules.horizon_passed(header)
-    flags = bytearray(min(header.record_count, len(body)))  # A larger count cannot be right.
-    kept = tombstones_expired = 0
-    timestamp_delta_max = -(2**63)
-    has_tombstones = False
-    last_offset = rules.key_map.last_offset
-    for index, span in enumerate(batch_spans(header, body)):
-        offset = header.base_offset + span.offset_delta
-        # A record goes if it has no key, or if a later record has the same key.
-        if span.key_start < 0 or last_offset(body[span.key_start : span.key_end]) > offset:
-            continue
-        if span.value_start < 0:
-            if expired:
-                tombstones_expired += 1
-                continue
-            has_tombstones = True
-        flags[index] = 1
-        kept += 1
-        timestamp_delta_max = max(timestamp_delta_max, span.timestamp_delta)
-    return _Chosen(flags, kept, timestamp_delta_max, has_tombstones, tombstones_expired)
 
 
 def filter_records(
@@ -205,12 +174,12 @@ def filter_records(
 
     Raises RecordsUnreadable.
     """
-    flags, timestamp_delta_max = bytearray(), -(2**63)
-    for span in batch_spans(header, body):
-        flags.append(stays(span))
-        if flags[-1]:
-            timestamp_delta_max = max(timestamp_delta_max, span.timestamp_delta)
-    return _rewrite(batch, header, body, _Chosen(flags, sum(flags), timestamp_delta_max), horizon=None)
+    out, kept, timestamp_delta_max = bytearray(), 0, -(2**63)
+    for span in filter(stays, batch_spans(header, body)):
+        out += body[span.start : span.end]
+        kept += 1
+        timestamp_delta_max = max(timestamp_delta_max, span.timestamp_delta)
+    return _rewrite(batch, header, Selection(out, kept, timestamp_delta_max), horizon=None)
 
 
 def without_records(header: BatchHeader) -> bytearray:
@@ -218,24 +187,14 @@ def without_records(header: BatchHeader) -> bytearray:
     return assemble_batch(header._replace(attributes=header.attributes & ~CODEC_MASK, record_count=0), b"")
 
 
-def _rewrite(
-    batch: memoryview, header: BatchHeader, body: bytes, chosen: _Chosen, horizon: int | None
-) -> bytearray:
+def _rewrite(batch: memoryview, header: BatchHeader, chosen: Selection, horizon: int | None) -> bytearray:
     """Returns the batch with only the chosen records, keeping its codec, offsets and timestamps."""
-    out = bytearray()
-    # The horizon replaces baseTimestamp, so each record's delta must shift to keep its timestamp.
-    shift = 0 if horizon is None else header.base_timestamp - horizon
-    for stays, span in zip(chosen.flags, batch_spans(header, body), strict=True):
-        if not stays:
-            continue
-        if horizon is None:
-            out += body[span.start : span.end]
-        else:
-            tail = body[span.tail : span.end]
-            write_record_tail(out, span.timestamp_delta + shift, span.offset_delta, tail)
+    body = chosen.body
     changed = header._replace(record_count=chosen.kept)
     if not header.log_append_time:
         changed = changed._replace(max_timestamp=header.base_timestamp + chosen.timestamp_delta_max)
     if horizon is not None:
+        # The horizon replaces baseTimestamp, so each record's delta must shift to keep its timestamp.
+        body = rebase_timestamps(body, changed, horizon)
         changed = changed._replace(attributes=header.attributes | DELETE_HORIZON, base_timestamp=horizon)
-    return assemble_batch(changed, compress_like(header.codec, out, batch[HEADER_BYTES:]))
+    return assemble_batch(changed, compress_like(header.codec, body, batch[HEADER_BYTES:]))

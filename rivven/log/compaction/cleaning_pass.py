@@ -8,7 +8,7 @@ Damage in a source raises CorruptMessage and ends the pass.
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from typing import NamedTuple
 
@@ -16,21 +16,17 @@ from rivven.errors import CorruptMessage, StorageFailed
 from rivven.log.aborted_transactions import AbortedBatches, decode_entries
 from rivven.log.compaction.batch import Cleaned, CleaningRules, Kept, clean_aborted, clean_batch, clean_marker
 from rivven.log.compaction.key_map import KeyMap
+from rivven.log.compaction.record_loops import map_records
 from rivven.log.files import Files
 from rivven.log.segment_rewrite import SegmentWriter, SourceSegment, Target, read_batches, target_cipher
 from rivven.records.batch import (
     NO_PRODUCER_ID,
     BatchHeader,
     RecordsUnreadable,
-    batch_body,
-    batch_spans,
+    decompressed_view,
     parse_header,
 )
 from rivven.records.compression import INFLATE_BYTES_MAX
-from rivven.records.record import RecordSpan
-
-SPANS_HELD_MAX = 10_000
-"""Most record positions of one batch that are kept in memory (2 MB). Larger batches are parsed twice."""
 
 
 class MappedKeys(NamedTuple):
@@ -81,9 +77,15 @@ class PassSettings:
 class CompactionPass:
     """One compaction of a partition. Call `map_keys` once, then `rewrite` for each group of segments in
     offset order, then `close`.
+
+    Both ask `time_is_up` after each batch, so that no call lasts long, and each makes progress.
     """
 
-    def __init__(self, files: Files, settings: PassSettings) -> None:
+    def __init__(
+        self, files: Files, settings: PassSettings, time_is_up: Callable[[], bool] = lambda: False
+    ) -> None:
+        self._time_is_up = time_is_up
+        self._rewriting: Iterator[Rewritten | None] | None = None
         self._files = files
         self._settings = settings
         self._key_map = KeyMap(settings.buffer_bytes, settings.secret)
@@ -95,8 +97,8 @@ class CompactionPass:
     def map_keys(
         self, segments: Sequence[SourceSegment], first_dirty_offset: int, end_offset: int
     ) -> MappedKeys:
-        """Builds the map from each key to its last offset, by reading the uncompacted records until they end
-        or the map is full.
+        """Builds the map from each key to its last offset, by reading the uncompacted records until they end,
+        the map is full, or the time is up.
 
         Raises CorruptMessage and OSError.
         """
@@ -105,36 +107,45 @@ class CompactionPass:
             if segment.end_offset <= first_dirty_offset:
                 continue
             for batch, header, _ in read_batches(self._files.open(segment.path, "read"), segment):
-                if header.last_offset < first_dirty_offset or header.is_control or self._is_aborted(header):
+                if header.last_offset < first_dirty_offset:
                     continue
                 try:
                     full_at = self._map_batch(batch, header, first_dirty_offset)
                 except RecordsUnreadable:
                     unreadable += 1
-                    continue
+                    full_at = None
                 if full_at is not None:
                     return self._finish_key_map(full_at, unreadable)
+                if self._time_is_up():
+                    return self._finish_key_map(header.last_offset + 1, unreadable)
         return self._finish_key_map(end_offset, unreadable)
 
-    def rewrite(self, group: Sequence[SourceSegment], target: Target) -> Rewritten:
+    def rewrite(self, group: Sequence[SourceSegment], target: Target) -> Rewritten | None:
         """Write the cleaned records of neighbouring segments to the new file of `target` and sync it.
 
+        Returns None if the time is up. The next call, with the same arguments, then continues.
         Raises CorruptMessage, StorageFailed and OSError; the file is removed then, as it is when nothing
         changed.
         """
-        seal = target_cipher(target)
-        writer = SegmentWriter(self._files.open(target.path, "new"), seal)
+        steps, self._rewriting = self._rewriting, None
+        if steps is None:
+            seal = target_cipher(target)
+            steps = self._rewrite(group, SegmentWriter(self._files.open(target.path, "new"), seal))
         try:
-            result = self._rewrite(group, writer)
+            result = next(steps)
         except (OSError, CorruptMessage, StorageFailed):
             self._files.remove(target.path)
             raise
+        if result is None:
+            self._rewriting = steps
+            return None
         if not result.changed:
             self._files.remove(target.path)
         return result
 
     def close(self) -> None:
         """Give the key map's memory back."""
+        self._rewriting = None
         self._key_map.close()
 
     def _rules_until(self, end_offset: int) -> CleaningRules:
@@ -157,38 +168,20 @@ class CompactionPass:
 
         Return the offset of the first record that does not fit, or None if all do.
         """
-        if header.record_count == 0:
+        if header.record_count == 0 or header.is_control or self._is_aborted(header):
             return None
-        body = batch_body(batch, 0, header, self._settings.inflate_limit)
-        spans = self._parse_records(header, body)
-        put = self._key_map.put
-        base_offset = header.base_offset
-        for span in spans:
-            offset = base_offset + span.offset_delta
-            if span.key_start < 0 or offset < first_dirty_offset:
-                continue
-            if not put(body[span.key_start : span.key_end], offset):
-                return offset
-        return None
-
-    @staticmethod
-    def _parse_records(header: BatchHeader, body: bytes) -> Iterable[RecordSpan]:
-        """The record spans, after checking that all of them parse. A batch is mapped only if they all do."""
-        if header.record_count <= SPANS_HELD_MAX:
-            return list(batch_spans(header, body))
-        for _ in batch_spans(header, body):
-            pass
-        return batch_spans(header, body)
+        body = decompressed_view(batch, 0, header, self._settings.inflate_limit)
+        return map_records(body, header, self._key_map, first_dirty_offset)
 
     def _is_aborted(self, header: BatchHeader) -> bool:
         return header.is_transactional and bool(self._aborted.find(header.producer_id, header.base_offset))
 
     def _clean(self, batch: memoryview, header: BatchHeader) -> Cleaned:
         """Apply the rule for the batch's kind: a marker, an aborted batch, or ordinary records."""
-        producer_id = header.producer_id
-        last_of_producer = self._settings.producers.get(producer_id) == header.last_offset
+        producer_id, last_offset = header.producer_id, header.last_offset
+        last_of_producer = self._settings.producers.get(producer_id) == last_offset
         # Without the last batch, a consumer's position could not reach the last stable offset.
-        needed = last_of_producer or header.last_offset + 1 == self._rules.end_offset
+        needed = last_of_producer or last_offset + 1 == self._rules.end_offset
         if header.is_control:
             # A marker stays until a pass has seen none of its transaction's batches before it.
             needed = needed or producer_id in self._unmarked
@@ -198,10 +191,11 @@ class CompactionPass:
             self._unmarked.add(producer_id)
             if self._is_aborted(header):
                 return clean_aborted(header, needed)
-        ends_the_log = self._settings.producers.get(NO_PRODUCER_ID) == header.last_offset
+        ends_the_log = self._settings.producers.get(NO_PRODUCER_ID) == last_offset
         return clean_batch(batch, header, self._rules, last_of_producer or ends_the_log)
 
-    def _rewrite(self, group: Sequence[SourceSegment], writer: SegmentWriter) -> Rewritten:
+    def _rewrite(self, group: Sequence[SourceSegment], writer: SegmentWriter) -> Iterator[Rewritten | None]:
+        """Yields None whenever the time is up, and at last the result."""
         # Merging segments is a change, even if every record stays.
         changed = len(group) > 1
         removed = tombstones_removed = tombstones_end = 0
@@ -209,12 +203,15 @@ class CompactionPass:
         for segment in group:
             for batch, header, _ in read_batches(self._files.open(segment.path, "read"), segment):
                 cleaned = self._clean(batch, header)
+                if self._time_is_up():
+                    yield None
+                dropped = cleaned.kept is Kept.DROPPED
                 removed += cleaned.removed
-                if cleaned.tombstones_removed or (cleaned.kept is Kept.DROPPED and header.is_control):
+                if cleaned.tombstones_removed or (dropped and header.is_control):
                     tombstones_removed += cleaned.tombstones_removed
                     tombstones_end = header.last_offset + 1
-                changed = changed or cleaned.kept not in (Kept.UNCHANGED, Kept.UNREADABLE)
-                if cleaned.kept is Kept.DROPPED:
+                changed = changed or dropped or cleaned.batch is not None
+                if dropped:
                     continue
                 if cleaned.batch is None:
                     writer.add(batch)
@@ -223,4 +220,4 @@ class CompactionPass:
                     header = parse_header(cleaned.batch)
                 max_timestamp = max(max_timestamp, header.max_timestamp)
         size = writer.finish() if changed else 0
-        return Rewritten(changed, size, max_timestamp, removed, tombstones_removed, tombstones_end)
+        yield Rewritten(changed, size, max_timestamp, removed, tombstones_removed, tombstones_end)

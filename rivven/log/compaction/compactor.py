@@ -4,8 +4,8 @@ Terms
 -----
 - A pass maps the keys of the dirty part, then rewrites the segments in groups, each of which becomes one
   segment.
-- A *lane* is a worker process that runs one pass at a time. Topics begin in the quick lane. A topic whose
-  pass takes long moves to the long lane, so that it delays no quick pass, and returns after a short one.
+- A *lane* is a worker process that runs one pass at a time. The long lane takes any partition, and its passes
+  have no time limit. While it is busy, the quick lane takes small partitions, so that they need not wait.
 
 The task plans on the event loop, rewrites in a worker process, and asks the log to swap each new segment in.
 Appends and reads never wait for it. `plan` chooses the segments, `batch` the records, and `swap` the files.
@@ -13,7 +13,8 @@ Appends and reads never wait for it. `plan` chooses the segments, `batch` the re
 Why a crash is safe
 -------------------
 Each group is swapped in atomically, and in the order of offsets, so no tombstone goes before the values that
-it deletes. The first dirty offset is saved after the last swap. An interrupted pass is therefore repeated.
+it deletes. The first dirty offset is saved only after the swaps below it. An interrupted pass is repeated
+from there.
 
 Ages are judged by `Clock.expiry_ms`, a time that has certainly been reached even if the clock is wrong.
 
@@ -36,6 +37,7 @@ from rivven.core.tasks import Tasks, wait_for_event
 from rivven.core.time_slices import iterate_with_pauses
 from rivven.errors import CorruptMessage, RivvenError
 from rivven.log.compaction import swap
+from rivven.log.compaction.backlog import Backlog
 from rivven.log.compaction.plan import (
     CleanableView,
     CleaningPlan,
@@ -65,10 +67,9 @@ FAILURE_PAUSE_MS = 300_000
 """Pause for a partition after a failed pass. Most causes, such as a full disk, last more than seconds."""
 
 JOB_SECONDS_MAX = 3600.0
-"""The time limit of one compaction job. Reading keys or rewriting segments handles a few GiB at most, at tens
-of MB/s in the worst case.
+"""The time limit of one job. Only a job that hangs reaches it, because compaction works in shorter steps.
 
-Pool (Workers): time of a job in the slow compaction worker, which also checks and re-encrypts segments, in
+Pool (Workers): time of a job in the workers that compact, check and re-encrypt segments, in
 seconds. Refusal: the job is logged and tried again later. Share: stored data has no principal; topics take
 turns. Kept in: log.compaction.compactor.
 """
@@ -82,13 +83,24 @@ topic moves to the worker for slow passes. Share: stored data has no principal; 
 Kept in: log.compaction.compactor.
 """
 
+QUICK_PASS_BYTES = 32 << 20
+"""The quick lane takes a pass over so many bytes at most. A larger one might not end within its time."""
+
+QUICK_BUFFER_BYTES = 16 << 20
+"""The quick lane's key map, for 490,000 keys. Only the long lane has log.cleaner.dedupe.buffer.size."""
+
+CHECKPOINT_SECONDS = 5.0
+"""How often a pass saves its progress between groups. Doing so after every small group would cost syncs."""
+
 SEALED_GROUP_BYTES_MAX = 1 << 30
 """Limit for merging into one encrypted segment. Small batches nearly double in size when they are sealed, and
 a position cannot exceed 2 GiB."""
 
 NICENESS = 10
-"""The compaction worker's low process priority. It lets the broker, and the workers that clients wait for, go
-first.
+"""The low priority of the worker that checks, re-encrypts and erases segments, and serves the quick lane.
+
+The long lane has the broker's own priority. With this one it would get a tenth of a busy core, and writers
+would outrun it.
 """
 
 _log = logging.getLogger("rivven.log")
@@ -203,11 +215,14 @@ class Compactor:
         self._first_dirty: dict[CleanableLog, int] = {}
         self._uncleanable: set[CleanableLog] = set()
         self._paused_until: dict[CleanableLog, float] = {}
+        self._unavailable_until: dict[CleanableLog, float] = {}
+        """The logs that could not be opened or rolled, and when to look at them again."""
         self._requested_ends: dict[CleanableLog, int] = {}
         """The offsets up to which logs are to be compacted, whatever their dirty ratio."""
         self._repeats: set[CleanableLog] = set()
         """The logs that are to have one pass even without new records."""
         self.totals = CompactionTotals()
+        self.backlog = Backlog()
 
     async def run(self) -> None:
         """Compact until cancelled, and pause when nothing is due."""
@@ -222,7 +237,8 @@ class Compactor:
     async def _run(self, lane: _Lane) -> None:
         while True:
             lane.wake.clear()
-            if not await self._clean_next(lane):
+            is_needed = lane is self._long or self._long.lock.locked()
+            if not (is_needed and await self._clean_next(lane)):
                 await wait_for_event(lane.wake, self._backoff_ms / 1000)
 
     def set_backoff(self, backoff_ms: int) -> None:
@@ -268,8 +284,15 @@ class Compactor:
         for lane in filter(None, (self._quick, self._long)):
             lane.wake.set()
 
-    def _worker_for_topic(self, topic_id: UUID) -> _Lane:
-        return self._long if self._quick is None or topic_id in self._slow_topics else self._quick
+    def _may_take(self, lane: _Lane, log: CleanableLog, plan: CleaningPlan, now: float) -> bool:
+        if log in self._uncleanable or self._paused_until.get(log, now) > now:
+            return False
+        if (log.topic_id, log.partition) in self._claims:
+            return False
+        if lane is self._long:
+            return True
+        is_small = sum(segment.size_bytes for segment in plan.segments) <= QUICK_PASS_BYTES
+        return is_small and log.topic_id not in self._slow_topics
 
     async def _clean_next(self, lane: _Lane) -> bool:
         """Compacts the next partition that is due in this compaction worker. Returns whether a pass ran to
@@ -291,8 +314,8 @@ class Compactor:
             self._repeats.discard(log)
         if finished and lane is self._long and now - began < QUICK_SECONDS_MAX / 2:
             self._slow_topics.discard(log.topic_id)
-        if self._worker_for_topic(log.topic_id) is not lane:
-            self._wake()
+        if lane is self._quick:  # The long lane may have paused because this partition was taken.
+            self._long.wake.set()
         return finished
 
     async def _try_pass(
@@ -310,20 +333,17 @@ class Compactor:
         except (OSError, RivvenError) as error:
             if isinstance(error, JobTooLong) and lane is self._quick:
                 self._slow_topics.add(log.topic_id)
-                _log.info("compaction of %s takes long, and begins again in the other worker", view.directory)
+                _log.info("compaction of %s takes long, and continues in the other worker", view.directory)
                 return False
-            self._pause(log)
+            self._paused_until[log] = self._retry_time()
             self.totals.failures += 1
             _log.error("compaction of %s failed and will be tried again: %s", view.directory, error)
         return False
 
     async def _choose_partition(self, lane: _Lane) -> tuple[CleanableLog, CleanableView, CleaningPlan] | None:
         """Chooses the next partition for this compaction worker and reserves it, or returns None if no
-        partition needs compaction.
+        partition needs compaction. It also updates the backlog.
         """
-        # The long lane only has the slow topics, unless it is the only lane.
-        if lane is self._long and self._quick is not None and not self._slow_topics:
-            return None
         now = self._clock.monotonic()
         self._gives_way_until = {topic: end for topic, end in self._gives_way_until.items() if end > now}
         expiry_ms = self._clock.expiry_ms()
@@ -331,16 +351,18 @@ class Compactor:
         best_rank: tuple[float, bool, float] | None = None
         present: set[CleanableLog] = set()
         async for log in iterate_with_pauses(self._logs()):
-            key = (log.topic_id, log.partition)
             present.add(log)
             await log.wait_to_open()
-            if log in self._uncleanable or key in self._claims or self._paused_until.get(log, now) > now:
-                continue
-            view = self._cleanable_view(log) if self._worker_for_topic(log.topic_id) is lane else None
+            view = None if self._unavailable_until.get(log, now) > now else self._cleanable_view(log)
             if view is None or not view.segments:
+                if (log.topic_id, log.partition) not in self._claims:  # A log has no view during a swap.
+                    self.backlog.forget(log)
                 continue
-            plan = self._plan_pass(log, view, await self._first_dirty_offset(log, view.directory), expiry_ms)
-            if plan is not None:
+            first_dirty = await self._first_dirty_offset(log, view.directory)
+            plan = self._plan_pass(log, view, first_dirty, expiry_ms)
+            dirty_bytes = sum(each.size_bytes for each in view.segments if each.end_offset > first_dirty)
+            self.backlog.note(log, dirty_bytes, first_dirty, None if plan is None else plan.end_offset, now)
+            if plan is not None and self._may_take(lane, log, plan, now):
                 # Topics that have had no recent turn come first, then urgent plans, then the dirtiest.
                 rank = -self._gives_way_until.get(log.topic_id, now), plan.urgent, plan.dirty_ratio
                 if best_rank is None or rank > best_rank:
@@ -379,18 +401,19 @@ class Compactor:
         # The log has already reported why it could not be opened or rolled.
         except (OSError, RivvenError) as error:
             _log.debug("%s-%d cannot be compacted now: %s", log.topic_id, log.partition, error)
-            self._pause(log)
+            self._unavailable_until[log] = self._retry_time()
             return None
 
-    def _pause(self, log: CleanableLog) -> None:
-        self._paused_until[log] = self._clock.monotonic() + FAILURE_PAUSE_MS / 1000
+    def _retry_time(self) -> float:
+        return self._clock.monotonic() + FAILURE_PAUSE_MS / 1000
 
     def _retain_partitions(self, present: set[CleanableLog]) -> None:
-        for state in (self._first_dirty, self._paused_until, self._requested_ends):
+        for state in (self._first_dirty, self._paused_until, self._unavailable_until, self._requested_ends):
             for log in state.keys() - present:
                 del state[log]
         self._uncleanable &= present
         self._repeats &= present
+        self.backlog.retain(present)
         if self._slow_topics:
             self._slow_topics &= {log.topic_id for log in present}
         self.totals.uncleanable_partitions = len(self._uncleanable)
@@ -403,7 +426,7 @@ class Compactor:
             except (OSError, RivvenError) as error:
                 _log.error("cannot read the cleaner's checkpoint of %s: %s", directory, error)
                 offset = 0
-            self._first_dirty[log] = offset
+            offset = self._first_dirty.setdefault(log, offset)  # The other lane may have been faster.
         return offset
 
     async def _clean(self, lane: _Lane, log: CleanableLog, view: CleanableView, plan: CleaningPlan) -> bool:
@@ -417,10 +440,13 @@ class Compactor:
         await self._end_pass(lane, tag)
         if end_offset is None or log.deleted:
             return False
-        await asyncio.to_thread(swap.store_first_dirty_offset, self._files, view.directory, end_offset)
-        self._first_dirty[log] = end_offset
+        await self._save_progress(log, view, end_offset)
         log.forget_aborted(end_offset)
         return True
+
+    async def _save_progress(self, log: CleanableLog, view: CleanableView, first_dirty: int) -> None:
+        await asyncio.to_thread(swap.store_first_dirty_offset, self._files, view.directory, first_dirty)
+        self._first_dirty[log] = first_dirty
 
     async def _map_and_rewrite(
         self, lane: _Lane, tag: str, log: CleanableLog, view: CleanableView, plan: CleaningPlan
@@ -432,6 +458,7 @@ class Compactor:
             source_job_fields, self._files, self._keys, log.topic_id, log.partition, plan.segments
         )
         aborted = await log.aborted_entries(plan.segments[0].base_offset, plan.end_offset)
+        saved_at = self._clock.monotonic()
         end_offset = await self._map_keys(lane, tag, view, plan, sources, aborted)
         done = 0
         segment_bytes = view.config.segment_bytes
@@ -441,6 +468,12 @@ class Compactor:
             if not await self._clean_group(lane, tag, log, view, group, sources[done : done + len(group)]):
                 return None
             done += len(group)
+            reached, now = group[-1].end_offset, self._clock.monotonic()
+            # A quick pass may reach its time limit in the next group.
+            is_due = lane is self._quick or now - saved_at >= CHECKPOINT_SECONDS
+            if is_due and plan.first_dirty_offset < reached < end_offset and not log.deleted:
+                await self._save_progress(log, view, reached)
+                saved_at = now
         return end_offset
 
     async def _map_keys(
@@ -454,11 +487,14 @@ class Compactor:
     ) -> int:
         """Build the key map in the worker process, and return the offset up to which it reaches."""
         now_ms, expiry_ms = self._clock.now_ms(), self._clock.expiry_ms()
+        buffer_bytes = self.dedupe_buffer_bytes
+        if lane is self._quick:
+            buffer_bytes = min(buffer_bytes, QUICK_BUFFER_BYTES)
         # These are the fields of `cleaning_pass.PassSettings`. The last says that the clock is beyond doubt.
         settings = (
             expiry_ms,
             view.config.delete_retention_ms,
-            self.dedupe_buffer_bytes,
+            buffer_bytes,
             dict(view.producer_last_offsets),
             secrets.token_bytes(32),
             aborted,
@@ -502,9 +538,11 @@ class Compactor:
             target = sealed_target(self._keys, log.topic_id, log.partition, path)
         else:
             target = plain_target(path)
+        cleaned = None
         try:
-            cleaned = await lane.workers.run("compaction_clean", tag, sources, target)
-        except JobTooLong:
+            while cleaned is None:
+                cleaned = await lane.workers.run("compaction_clean", tag, sources, target)
+        except RivvenError:
             await asyncio.to_thread(swap.discard, self._files, path)
             raise
         changed, size, max_timestamp, removed, tombstones, dropped_end = cleaned

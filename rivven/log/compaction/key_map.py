@@ -13,8 +13,15 @@ nobody can prepare two keys of which one would delete the other.
 from __future__ import annotations
 
 from hashlib import blake2b
-from mmap import mmap
+from mmap import ACCESS_COPY, MADV_DONTNEED, mmap
 from struct import Struct
+
+try:
+    from rivven.records.native import copy_entries
+except ImportError:  # The package was installed without a C compiler, or an older native.c was compiled.
+    COMPILED = False
+else:
+    COMPILED = True
 
 _entry = Struct("<16sq")
 ENTRY_BYTES = _entry.size
@@ -24,48 +31,81 @@ SLOTS_FIRST = 1024
 """The initial table size, which is enough for a partition with a few hundred keys."""
 SLOTS_MIN = 16
 """The smallest table, so that a pass maps some keys however little memory is configured."""
+COPY_BYTES = ENTRY_BYTES << 16
+"""A growing map copies so much at a time. It is whole entries, and whole pages of up to 64 KiB."""
 
 
 class KeyMap:
     """Holds keys in at most `buffer_bytes` (but never in fewer than 16 entries), growing by doubling.
 
-    While it grows, the old table (half as large) is there too.
+    `record_loops` lets the C code work on `table` directly.
     """
 
     def __init__(self, buffer_bytes: int, secret: bytes) -> None:
         self._slots_max = max(SLOTS_MIN, buffer_bytes // ENTRY_BYTES)
-        self._secret = secret
+        self.secret = secret
+        self._hasher = blake2b(digest_size=16, key=secret)
         self._set_table(min(SLOTS_FIRST, self._slots_max))
         self.size = 0
 
     def put(self, key: bytes, offset: int) -> bool:
         """Remember the offset of a later record of `key`; False, and nothing done, when the map is full."""
-        digest = blake2b(key, digest_size=16, key=self._secret).digest()
+        digest = self._digest(key)
         position, found = self._find(digest)
         if found < 0:
-            if self.size >= self._capacity:
-                if self._slots == self._slots_max:
+            if self.size >= self.capacity:
+                if not self.grow():
                     return False
-                self._grow()
                 position, _ = self._find(digest)
             self.size += 1
-        _entry.pack_into(self._table, position, digest, offset + 1)
+        _entry.pack_into(self.table, position, digest, offset + 1)
         return True
 
     def last_offset(self, key: bytes) -> int:
         """Returns the offset of the latest mapped record of `key`, or -1 if the key is not in the map."""
-        return self._find(blake2b(key, digest_size=16, key=self._secret).digest())[1]
+        return self._find(self._digest(key))[1]
+
+    def grow(self) -> bool:
+        """Enlarges the table. Returns False if it has its full size.
+
+        Slots are in the order of their hashes, so the new table fills from its start while the old one is
+        freed from its start. Together they take hardly more memory than the new one alone.
+        """
+        if self._slots == self._slots_max:
+            return False
+        old = self.table
+        self._set_table(min(self._slots_max, self._slots * 2))
+        for start in range(0, len(old), COPY_BYTES):
+            entries = old[start : start + COPY_BYTES]
+            old.madvise(MADV_DONTNEED, start, len(entries))
+            self._copy(entries)
+        old.close()
+        return True
 
     def close(self) -> None:
         """Free the table's memory."""
-        self._table.close()
+        self.table.close()
+
+    def _digest(self, key: bytes) -> bytes:
+        hasher = self._hasher.copy()
+        hasher.update(key)
+        return hasher.digest()
+
+    def _copy(self, entries: bytes) -> None:
+        if COMPILED:
+            copy_entries(self.table, entries)
+            return
+        for digest, offset_plus_1 in _entry.iter_unpack(entries):
+            if offset_plus_1:
+                position, _ = self._find(digest)
+                _entry.pack_into(self.table, position, digest, offset_plus_1)
 
     def _find(self, digest: bytes) -> tuple[int, int]:
         """Returns the position of the digest's entry and its offset, or the position of a free slot and -1.
         The table always has a free slot."""
-        table = self._table
+        table = self.table
         end = self._slots * ENTRY_BYTES
-        position = int.from_bytes(digest[:8], "little") % self._slots * ENTRY_BYTES
+        position = int.from_bytes(digest[:8], "little") // self._hashes_per_slot * ENTRY_BYTES
         while True:
             stored, offset_plus_1 = _entry.unpack_from(table, position)
             if offset_plus_1 == 0 or stored == digest:
@@ -76,14 +116,7 @@ class KeyMap:
 
     def _set_table(self, slots: int) -> None:
         self._slots = slots
-        self._capacity = int(slots * LOAD_MAX)
-        self._table = mmap(-1, slots * ENTRY_BYTES)
-
-    def _grow(self) -> None:
-        old = self._table
-        self._set_table(min(self._slots_max, self._slots * 2))
-        for digest, offset_plus_1 in _entry.iter_unpack(old):
-            if offset_plus_1:
-                position, _ = self._find(digest)
-                _entry.pack_into(self._table, position, digest, offset_plus_1)
-        old.close()
+        self.capacity = int(slots * LOAD_MAX)
+        self._hashes_per_slot = (2**64 - 1) // slots + 1
+        # Only a private mapping frees the pages that `grow` gives up.
+        self.table = mmap(-1, slots * ENTRY_BYTES, access=ACCESS_COPY)

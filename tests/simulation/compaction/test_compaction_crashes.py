@@ -227,17 +227,23 @@ class Partition:
             b"s" * 16,
             current=self.clock.now_ms() <= expiry_ms,
         )
-        compaction = CompactionPass(self.files, settings)
+        # A pass with a small map also runs out of time now and then.
+        compaction = CompactionPass(
+            self.files, settings, lambda: map_slots < 1000 and self.random.random() < 0.1
+        )
         mapped = compaction.map_keys(self.sources(plan.segments), first_dirty, plan.end_offset)
         tag = f"{self.random.getrandbits(32):x}"
         for group in group_segments(plan.segments, CONFIG.segment_bytes, mapped.end_offset):
             base, end = group[0].base_offset, group[-1].end_offset
             target = self._target(group, swap.cleaned_path(DIRECTORY, base, tag))
-            done = compaction.rewrite(self.sources(group), target)
+            done = None
+            while done is None:
+                done = compaction.rewrite(self.sources(group), target)
             self._note_cleaned(base, min(end, mapped.end_offset))  # a cut may let it happen or not
-            if not done.changed:
-                continue
-            self._place(PreparedSegment(base, end, done.size_bytes, done.max_timestamp, target.path))
+            if done.changed:
+                self._place(PreparedSegment(base, end, done.size_bytes, done.max_timestamp, target.path))
+            if first_dirty < end < mapped.end_offset and self.random.random() < 0.3:
+                swap.store_first_dirty_offset(self.files, DIRECTORY, end)
         swap.store_first_dirty_offset(self.files, DIRECTORY, mapped.end_offset)
         compaction.close()
         return True

@@ -171,7 +171,7 @@ def test_segment_writer_refuses_positions_beyond_the_range_of_an_index(
 
 
 def test_segment_writer_continues_short_writes(files: CrashFiles, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(segment_rewrite, "WRITE_BUFFERS", 3)
+    monkeypatch.setattr(segment_rewrite, "WRITE_BYTES", 250)
     files.faults = [Fault("write", error=0, path="/d/s", written=n, times=1) for n in (0, 5, 200)]
     content = batches(10)
     source = write(files, content)

@@ -10,7 +10,7 @@ import pytest
 
 from rivven.errors import CorruptMessage
 from rivven.log import segment_rewrite
-from rivven.log.compaction import cleaning_pass
+from rivven.log.compaction import record_loops
 from rivven.log.compaction.cleaning_pass import CompactionPass, PassSettings
 from rivven.log.compaction.key_map import ENTRY_BYTES
 from rivven.log.segment_rewrite import SourceSegment, Target, read_batches
@@ -122,7 +122,8 @@ def test_compaction_does_not_rescan_the_keys_of_already_compacted_offsets() -> N
 def test_compaction_streams_batches_of_many_records_instead_of_holding_them_in_memory(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    monkeypatch.setattr(cleaning_pass, "SPANS_HELD_MAX", 2)
+    monkeypatch.setattr(record_loops, "SPANS_HELD_MAX", 2)
+    monkeypatch.setattr(record_loops, "COMPILED", False)
     broken = bytearray(batch(3, b"x", b"y", b"z"))
     broken = assemble_batch(parse_header(broken), broken[61:-1] + b"\x7f")
     files, segments = disk(batch(0, b"a", b"b", b"a") + broken + batch(6, b"b"))
@@ -188,7 +189,7 @@ def test_compaction_gives_the_same_result_with_small_read_windows(monkeypatch: p
 
 
 def test_compaction_continues_short_writes(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(segment_rewrite, "WRITE_BUFFERS", 3)
+    monkeypatch.setattr(segment_rewrite, "WRITE_BYTES", 250)
     files, segments = disk(b"".join(batch(n, b"%d" % n) for n in range(10)) + batch(10, b"0"))
     files.faults = [Fault("write", error=0, path="out", written=n, times=1) for n in (0, 5, 200)]
     work = CompactionPass(files, settings())

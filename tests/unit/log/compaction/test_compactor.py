@@ -22,6 +22,7 @@ from rivven.log.encryption.sealing import seal_batch as seal_frame
 from rivven.log.files import OsFiles
 from rivven.log.segment_rewrite import SourceSegment, read_batches
 from rivven.records.batch import (
+    HEADER_BYTES,
     Record,
     assemble_batch,
     build_batch,
@@ -153,13 +154,6 @@ async def test_slow_compaction_of_one_topic_delays_no_other_topic(tmp_path: Path
     slow, other = SegmentsOnDisk(tmp_path, 1), SegmentsOnDisk(tmp_path, 2)
     began, release = asyncio.Event(), asyncio.Event()
 
-    class Quick(InlineWorkers):
-        async def run(self, name: str, *args: Any) -> Any:
-            if name == "compaction_clean" and args[2][0].startswith(f"{slow.directory}/"):
-                await asyncio.to_thread(Path(args[2][0]).touch)
-                raise JobTooLong("over")
-            return await super().run(name, *args)
-
     class Long(InlineWorkers):
         async def run(self, name: str, *args: Any) -> Any:
             began.set()
@@ -168,12 +162,11 @@ async def test_slow_compaction_of_one_topic_delays_no_other_topic(tmp_path: Path
 
     slow.write(b"a", b"a")
     logs = [slow]
-    cleaner = compactor(workers=Long(), quick_workers=Quick())
+    cleaner = compactor(workers=Long(), quick_workers=InlineWorkers())
     cleaner._logs = lambda: list(logs)
     running = asyncio.create_task(cleaner.run())
     try:
         await until(began.is_set, 30)
-        assert slow.names() == [".log"], "the file of the pass that was given up is gone"
         other.write(b"a", b"a")
         logs.append(other)
         await until(lambda: cleaner.totals.passes == 1, 30)
@@ -186,13 +179,64 @@ async def test_slow_compaction_of_one_topic_delays_no_other_topic(tmp_path: Path
         await asyncio.gather(running, return_exceptions=True)
 
 
+async def test_quick_worker_leaves_a_large_partition_to_the_other_without_trying(
+    tmp_path: Path, monkeypatch
+) -> None:
+    monkeypatch.setattr("rivven.log.compaction.compactor.QUICK_PASS_BYTES", 100)
+    log, quick = SegmentsOnDisk(tmp_path, 1), InlineWorkers()
+    log.write(b"a" * 100, b"a")
+    cleaner = compactor(log, workers=InlineWorkers(), quick_workers=quick)
+    assert not await clean_dirtiest(cleaner) and not quick.names
+    assert await cleaner._clean_next(cleaner._long)
+
+
+@pytest.mark.parametrize("lane", ["quick", "long"])
+async def test_interrupted_pass_continues_after_its_last_group_after_a_restart(
+    tmp_path: Path, lane: str
+) -> None:
+    log, clock = SegmentsOnDisk(tmp_path, 1, replace(CONFIG, segment_bytes=100)), ManualClock()
+
+    class Interrupted(InlineWorkers):
+        async def run(self, name: str, *args: Any) -> Any:
+            clock.ms += 60_000 if lane == "long" else 0
+            if name == "compaction_clean" and log.replaced:
+                await asyncio.to_thread(Path(args[2][0]).touch)
+                raise JobTooLong("over")
+            return await super().run(name, *args)
+
+    log.write(b"a", b"b")
+    log.write(b"a", b"a")
+    quick = Interrupted() if lane == "quick" else None
+    assert not await clean_dirtiest(compactor(log, workers=Interrupted(), clock=clock, quick_workers=quick))
+    assert log.names() == [".log", "2.log", "compaction.checkpoint"]
+    assert swap.load_first_dirty_offset(OsFiles(), str(log.directory)) == 2
+    restarted = compactor(log, workers=InlineWorkers())
+    assert await clean_dirtiest(restarted)
+    assert (log.values(), restarted.totals.records_removed) == ({b"a": b"3", b"b": b"1"}, 1)
+
+
+async def test_partition_is_compacted_even_if_each_job_has_time_for_only_one_batch(
+    tmp_path: Path, monkeypatch
+) -> None:
+    monkeypatch.setattr("rivven.log.compaction.jobs.STEP_SECONDS", 0)
+    log, workers = SegmentsOnDisk(tmp_path, 1), InlineWorkers()
+    log.write(b"a", b"b")
+    log.write(b"a", b"c")
+    task = compactor(log, workers=workers)
+    assert [await clean_dirtiest(task) for _ in range(3)] == [True, True, False]
+    assert workers.names.count("compaction_clean") > 2
+    assert (log.values(), task.totals.records_removed) == ({b"b": b"1", b"a": b"2", b"c": b"3"}, 1)
+
+
 @pytest.mark.medium
 async def test_compaction_worker_stops_inside_a_batch_when_its_time_limit_is_reached(
     tmp_path: Path, monkeypatch
 ) -> None:
     monkeypatch.setattr("rivven.log.compaction.compactor.QUICK_SECONDS_MAX", 0.1)
     dense, other, pool = SegmentsOnDisk(tmp_path, 1), SegmentsOnDisk(tmp_path, 2), WorkerPool()
-    (dense.directory / f"{0:020d}.log").write_bytes(many_headers(5_000_000))
+    batch = many_headers(5_000_000)
+    miscounted = parse_header(batch)._replace(record_count=2)  # So Python walks the headers, for seconds.
+    (dense.directory / f"{0:020d}.log").write_bytes(assemble_batch(miscounted, batch[HEADER_BYTES:]))
     dense.end = 1
     other.write(b"a", b"a")
     cleaner = compactor(dense, other, workers=InlineWorkers(), quick_workers=pool)
@@ -293,6 +337,7 @@ async def test_compactor_retries_failures_other_than_damage_after_a_pause(
     clock.ms += FAILURE_PAUSE_MS - 1
     assert not await clean_dirtiest(task)
     assert workers.names[-1] == "compaction_end"
+    assert task.backlog.uncompacted_bytes() and task.backlog.waits(clock.monotonic())[0] > 299
     clock.ms += 1
     assert await clean_dirtiest(task)
     assert log.values() == {b"a": b"1"}

@@ -2,6 +2,11 @@
 
 from __future__ import annotations
 
+import subprocess
+import sys
+
+import pytest
+
 from rivven.log.compaction.key_map import ENTRY_BYTES, SLOTS_FIRST, SLOTS_MIN, KeyMap
 
 
@@ -45,3 +50,26 @@ def test_hash_secret_of_the_key_map_changes_slots_but_not_lookup_results() -> No
         keys = KeyMap(1 << 16, secret)
         keys.put(b"k", 3)
         assert keys.last_offset(b"k") == 3
+
+
+GROW_A_FULL_MAP = """
+import re
+from rivven.log.compaction.key_map import KeyMap
+
+def peak():
+    return int(re.search(r"VmHWM:\\s*(\\d+)", open("/proc/self/status").read())[1]) << 10
+
+before, keys = peak(), KeyMap(64 << 20, b"secret")
+for offset in range(50_000):  # They touch nearly every page.
+    keys.put(b"%d" % offset, offset)
+while keys.grow():
+    pass
+assert all(keys.last_offset(b"%d" % offset) == offset for offset in range(50_000))
+print(peak() - before)
+"""
+
+
+@pytest.mark.slow
+@pytest.mark.skipif(sys.platform != "linux", reason="needs /proc")
+def test_growing_key_map_stays_within_its_memory() -> None:
+    assert 50 << 20 < int(subprocess.check_output([sys.executable, "-c", GROW_A_FULL_MAP])) < 72 << 20
