@@ -29,6 +29,7 @@ from benches.scenarios import (
     cluster_size,
     data_rules,
     device_limit,
+    disk_stall,
     django_enqueue,
     erasure,
     fixture,
@@ -139,6 +140,10 @@ class Scenarios:
     def rest(self) -> None:
         """Records over HTTP beside Kafka's Produce, a live load's delay in a flood, and idle memory."""
         rest.measure(self._report, self._directory / "rest", self._seconds * 2 / 3)
+
+    def disk_stall(self) -> None:
+        """The peak memory while the disk stalls under 150 producers, for each shape of request."""
+        disk_stall.measure(self._report, self._directory)
 
     def ldap(self) -> None:
         """The binds that reconnects cost, and a live load's delay while the directory hangs."""

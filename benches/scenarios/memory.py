@@ -23,7 +23,7 @@ GROUP = "memory under churn"
 CONNECTIONS, EARLY_CONNECTIONS, WAVE_CONNECTIONS = 60_000, 6_000, 3_000
 TARGET = "<= 1.1"
 MEGABYTES_MAX = 1024
-"""The manual asks for this much memory. A broker that needs more is measured no further."""
+"""A broker that needs more memory than this is measured no further."""
 CLIENTS = 3
 """So many processes connect at a time, so that the broker need not wait."""
 FETCHED_RECORDS, RECORD_BYTES = 10, 1000

@@ -15,6 +15,7 @@ from typing import Any
 from rivven.api.client_metrics.client_subscription import ClientInstance
 from rivven.api.fast_paths import Prepared
 from rivven.api.fetch_quota import ThrottledFetch, Turns
+from rivven.api.produce_memory import ProduceAccount
 from rivven.identity.authenticator import NO_CREDENTIAL, Authenticated, Credential
 from rivven.identity.sasl import SaslExchange
 from rivven.identity.sessions import Refusal, Sessions
@@ -128,6 +129,8 @@ class Session:
     """For each kind of charge, the quota token buckets of the connection's last one, with the key that
     `Throttling` found them by.
     """
+    produce_account: ProduceAccount | None = None
+    """The memory of this connection's Produce requests. The first one opens the account."""
     may_postpone_produce: bool = True
     """Whether the next Produce may be postponed for its user's quota. Only a connection's first may."""
     fetch_turns: Turns | None = None
@@ -239,6 +242,8 @@ class Session:
         self.take_slot = None  # A login that is still running must not take a slot.
         self.prepared = None
         self.topics.clear()
+        if self.produce_account is not None:
+            self.produce_account.close()
         if self.last_fetch is not None:
             self.last_fetch.close()
 

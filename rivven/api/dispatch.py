@@ -46,6 +46,7 @@ from rivven.api.fast_paths import (
 from rivven.api.memory_budget import Lease
 from rivven.api.name_authorization import Names
 from rivven.api.permissions import DENIED_CODES, Failure, Open, Permission, Reach, Require, Split
+from rivven.api.produce_memory import BATCH_BYTES, REQUEST_BYTES, Charge, ProduceAccount, ProduceMemory
 from rivven.api.realm_security import LiveRealms
 from rivven.api.request_context import RequestContext
 from rivven.api.tenant_time_slices import Pacing
@@ -72,6 +73,7 @@ from rivven.protocol.messages import ProduceResponse
 from rivven.protocol.namespaces import ROOT_TRANSLATION, Translation
 from rivven.protocol.schema import Response, Struct
 from rivven.protocol.versions import unsupported_version_frame
+from rivven.records.batch import HEADER_BYTES
 from rivven.rights.authorizer import Subject
 from rivven.telemetry import Metrics
 from rivven.types import CLUSTER_NAME, ResourceType
@@ -97,6 +99,7 @@ _API_VERSIONS = int(ApiKey.API_VERSIONS)
 _OWN_HANDLERS = (Reach.NAMESPACE, Reach.TENANT)
 _AUTHENTICATED = SaslState.AUTHENTICATED
 _CLUSTER = ResourceType.CLUSTER
+_partition_data = attrgetter("partition_data")
 
 PendingAnswer = Callable[[], Awaitable[tuple[Buffers | None, Lease | None]]]
 """An async function that produces a response, together with the memory that is reserved for it (a `Lease`).
@@ -238,7 +241,10 @@ class Dispatch:
         raw_token: RawToken,
         throttling: Throttling | None = None,
         realms: LiveRealms | None = None,
+        produce_memory: ProduceMemory | None = None,
     ) -> None:
+        self.produce_memory = produce_memory or ProduceMemory()
+        """Whoever gives a Produce to `serve` waits for room in this pool first."""
         self._realms = realms
         self._turns = Scheduler()
         self._throttling = throttling
@@ -355,10 +361,14 @@ class Dispatch:
         try:
             call = self.accept(session, frame)
         except LongRequest:
-            return partial(self._answer_frame, session, frame, mute, long=True)
+            # Until it is decoded, it counts as having as many batches as could fit.
+            account = self._produce_account(session)
+            account.unclaimed = Charge(account, len(frame) + len(frame) // HEADER_BYTES * BATCH_BYTES)
+            return partial(self._answer_long_produce, session, frame, mute)
         assert isinstance(call, KafkaRequest)
         if call.refused is not None:
             return partial(self._answer_frame, session, frame, mute, call)
+        account = self._produce_account(session)
         if call.row.prepare is not None and (prepared := self._request_cache(call)):
             if known is None and len(prepared.produces) < PRODUCES_MAX:
                 known = call.row.prepare(call.context, call.request)
@@ -372,12 +382,36 @@ class Dispatch:
                 mute(throttle_ms)
             produced(None if response is None else self.encode(call, response))
 
+        charge = call.context.charge = Charge(account, _produce_bytes(frame, call))
         try:
             if throttle_ms := self.start(call, partial(respond_or_fail, respond, failed)):
                 mute(throttle_ms)
         except Exception:  # noqa: BLE001 - an error code would make the client send duplicates
             failed()
+        finally:
+            charge.release()
         return None
+
+    def _produce_account(self, session: Session) -> ProduceAccount:
+        if session.produce_account is None:
+            assert session.subject is not None  # `_read_header` lets nobody else produce.
+            session.produce_account = ProduceAccount(self.produce_memory, session.subject.principal)
+        return session.produce_account
+
+    async def _answer_long_produce(
+        self, session: Session, frame: memoryview, mute: Callable[[int], None]
+    ) -> tuple[Buffers | None, Lease | None]:
+        account = self._produce_account(session)
+        charge, account.unclaimed = account.unclaimed, None
+        assert charge is not None
+        try:
+            call = await self._accept_long(session, frame)
+            assert isinstance(call, KafkaRequest)
+            charge.resize(_produce_bytes(frame, call))
+            call.context.charge = charge
+            return await self._answer_frame(session, frame, mute, call)
+        finally:
+            charge.release()
 
     async def _answer_frame(
         self,
@@ -385,19 +419,16 @@ class Dispatch:
         frame: memoryview,
         mute: Callable[[int], None],
         call: KafkaRequest | Buffers | None = None,
-        *,
-        long: bool = False,
     ) -> tuple[Buffers | None, Lease | None]:
         """Answer a frame, and return the response with its memory lease.
 
-        `call` is given if `accept` has already decoded the frame. `long` says that `accept` has raised
-        LongRequest.
+        `call` is given if the frame is decoded already.
         """
         if call is None:
             if session.expects_raw_token:  # After SaslHandshake v0, tokens come without a header.
                 return await self._raw_token(session, bytes(frame)), None
             try:
-                call = await self._accept_long(session, frame) if long else self.accept(session, frame)
+                call = self.accept(session, frame)
             except LongRequest:
                 call = await self._accept_long(session, frame)
         if not isinstance(call, KafkaRequest):
@@ -690,6 +721,15 @@ def respond_or_fail(
         respond(outcome)
     except Exception:  # noqa: BLE001 - the log that calls this has other producers to answer
         failed()
+
+
+def _produce_bytes(frame: memoryview, call: KafkaRequest) -> int:
+    """The memory that a decoded Produce takes while it waits. Denied topics are kept for the response."""
+    topics: list[Any] = call.request.topic_data
+    for _, denied in call.denied:
+        topics = topics + denied
+    entries = len(topics) + sum(map(len, map(_partition_data, topics)))
+    return len(frame) + REQUEST_BYTES + entries * BATCH_BYTES
 
 
 async def _no_response() -> None:

@@ -29,12 +29,13 @@ from uuid import UUID
 from rivven.api.advertised_topology import LEADER_MOVED, Topology
 from rivven.api.invalid_timestamps import UntimelyRecords
 from rivven.api.permissions import Require, Split
+from rivven.api.produce_memory import TASK_BYTES
 from rivven.api.request_context import RequestContext
 from rivven.api.topic_log_access import Checked, CheckedBatches, Opening, TopicHandles
 from rivven.api.transactions import error_code_for_version
 from rivven.cluster.metadata.topic_names import name_problem
 from rivven.cluster.partition import AppendSlot, Partition
-from rivven.cluster.partition_waiters import RequestWait
+from rivven.cluster.partition_waiters import TIMED_OUT, RequestWait
 from rivven.core.tasks import Tasks
 from rivven.core.timer_wheel import TimerWheel
 from rivven.errors import ErrorCode, InvalidRecord, InvalidRequest, RivvenError, without_traceback
@@ -147,6 +148,8 @@ class ProduceHandler:
         # Without a timeout of its own, a request on a single node waits only for the disk.
         timed = acks and (request.timeout_ms > 0 or self._topology is not None)
         answer = partial(self._send_response, context, acks, topics, wait, respond)
+        if context.charge is not None:
+            wait.charge = context.charge.share()
         wait.then(answer, self.timers, timeout_ms if timed else None)
 
     def _select_ready_batches(
@@ -177,7 +180,10 @@ class ProduceHandler:
                 continue
             # Cheap test first: is there a transaction, an opening, or a reserved slot?
             may_wait = request.transactional_id or batch[3] or batch[0].slots
-            if not may_wait or not self._defer_append(context, request, wait, position, batch):
+            if may_wait and self._defer_append(context, request, wait, position, batch):
+                wait.unwritten += 1
+                _charge_more(context, TASK_BYTES)
+            else:
                 ready.append((position, batch))
         return ready
 
@@ -188,6 +194,12 @@ class ProduceHandler:
         if error.code == ErrorCode.INVALID_TIMESTAMP and context.principal is not None:
             self._untimely.note(topic, context.principal, error, context.now_ms)
         wait.settle(position, error)
+
+    def _refuse_deferred(
+        self, context: RequestContext, topic: str, wait: RequestWait, position: int, error: RivvenError
+    ) -> None:
+        wait.batch_written()
+        self._refuse(context, topic, wait, position, error)
 
     def _send_response(
         self,
@@ -222,6 +234,8 @@ class ProduceHandler:
                     entry.error_message = entry.current_leader = None
                 else:
                     entry = _error_entry(index, outcome)
+                    if outcome is TIMED_OUT:
+                        partition.drop_timed_out_waiters()
                     if self._topology is not None and outcome.code in LEADER_MOVED:
                         self._topology.add_current_leader(
                             response, entry, name, index, context.session.listener
@@ -239,9 +253,9 @@ class ProduceHandler:
         batch: Checked,
     ) -> bool:
         """Arrange the append of a batch that must wait for something. Returns False if it need not wait."""
-        partition, _, header, opening = batch
-        append = partial(self._append, context, request.acks, wait, position, partition)
-        refuse = partial(self._refuse, context, partition.topic_name, wait, position)
+        partition, sent, header, opening = batch
+        append = partial(self._append, context, request.acks, wait, position, partition, sent)
+        refuse = partial(self._refuse_deferred, context, partition.topic_name, wait, position)
         if request.transactional_id and header.is_transactional:
             return self._defer_transactional(context, request.transactional_id, batch, append, refuse)
         if opening is not None:
@@ -252,7 +266,7 @@ class ProduceHandler:
             )
         elif partition.slots and context.principal in partition.slots:
             # The batch is ready, but must not overtake an earlier one that is still being opened.
-            partition.reserve_slot(context.principal).run(partial(append, batch[1]))
+            partition.reserve_slot(context.principal).run(partial(append, sent))
         else:
             return False
         return True
@@ -343,15 +357,25 @@ class ProduceHandler:
         wait: RequestWait,
         position: int,
         partition: Partition,
+        sent: memoryview,
         records: memoryview,
     ) -> None:
         """Append a batch that has waited. The handle is looked up again, as the topic may have changed."""
         batch = partition, records, parse_header(records), None
-        self.handles.get(context, partition.topic_name).append(
-            [(position, batch)], wait, acks, context.now_ms
-        )
+        if records is not sent:  # A conversion or a data rule has made a copy.
+            _charge_more(context, len(records))
+        try:
+            handle = self.handles.get(context, partition.topic_name)
+            handle.append([(position, batch)], wait, acks, context.now_ms)
+        finally:
+            wait.batch_written()
         if not wait.outstanding:
             wait.end()
+
+
+def _charge_more(context: RequestContext, size: int) -> None:
+    if context.charge is not None:
+        context.charge.resize(context.charge.size + size)
 
 
 def _lacks_first_batch(partition: Partition, header: BatchHeader) -> bool:

@@ -30,6 +30,7 @@ import msgspec
 from rivven.api.dispatch import respond_or_fail
 from rivven.api.fast_paths import HEAD_BYTES_MAX, Buffers
 from rivven.api.produce import TOPIC_IDS_SINCE, ProduceHandler, close_on_error
+from rivven.api.produce_memory import BATCH_BYTES, REQUEST_BYTES, Charge
 from rivven.api.request_context import RequestContext
 from rivven.api.topic_log_access import HANDLES_MAX, CheckedBatches, TopicHandle
 from rivven.audit.request_context import CURRENT
@@ -121,6 +122,8 @@ class RepeatedProduce:
         self._handler = handler
         self._handles = handler.handles
         self._context = context
+        assert context.session.produce_account is not None
+        self._account = context.session.produce_account
         self._acks = request.acks
         self._timeout_ms = request.timeout_ms
         self._pause = 0
@@ -219,7 +222,8 @@ class RepeatedProduce:
         settle = None
         if quotas is not None:
             settle = quotas.charge(partial(_bytes_by_topic, split), perf_counter() - started, mute)
-        if wait.outstanding:
+        if wait.outstanding or wait.unwritten:
+            wait.charge = Charge(self._account, len(frame) + REQUEST_BYTES + count * BATCH_BYTES)
             answer = partial(self._answer, number, appended, settle, produced)
             wait.then(partial(respond_or_fail, answer, failed, wait), self._handler.timers, self._timeout_ms)
         else:

@@ -8,6 +8,7 @@ from dataclasses import dataclass
 from rivven.api.connection_session import Session
 from rivven.api.memory_budget import Lease
 from rivven.api.name_authorization import Names
+from rivven.api.produce_memory import Charge
 from rivven.protocol.namespaces import Translation
 from rivven.rights.authorizer import Subject
 from rivven.rights.request_access import Access
@@ -54,6 +55,8 @@ class RequestContext:
     """The seconds for which the response has waited for masking."""
     terms_bytes: int = 0
     """The bytes of data rules and schemas in the response to a bridge."""
+    charge: Charge | None = None
+    """The memory of a Produce request. Its handler shares the charge for as long as it keeps the batches."""
 
     @property
     def request_id(self) -> str:

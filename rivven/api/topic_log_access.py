@@ -521,6 +521,9 @@ class TopicHandle:
                 continue
             appended_records += header.record_count
             appended_bytes += len(records)
+            if (queue := partition.log.writer.queue).busy:
+                wait.unwritten += 1
+                queue.when_written(wait.batch_written)
             if time_ms >= 0:
                 wait.append_times[position] = time_ms
             # A transaction's commit must not outlive its records, so they wait for all replicas.

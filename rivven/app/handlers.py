@@ -31,6 +31,7 @@ from rivven.api.metadata import AutoCreate, MetadataHandler
 from rivven.api.offsets import OffsetHandlers
 from rivven.api.partition_fair_shares import PartitionFairShares
 from rivven.api.produce import ProduceHandler
+from rivven.api.produce_memory import ProduceMemory, pool_bytes
 from rivven.api.producers import ProducerHandlers
 from rivven.api.quorum import QuorumHandlers
 from rivven.api.quotas import QuotaHandlers
@@ -44,6 +45,7 @@ from rivven.api.transactions import TransactionHandlers
 from rivven.app.client_limits import Limiting, record_limits
 from rivven.app.fixed_kafka_settings import fixed_broker_settings
 from rivven.app.identity import open_mechanisms, start_certificates
+from rivven.app.process_tuning import trim_heap_after_floods
 from rivven.app.services import Services, Stage
 from rivven.app.share_groups import share_handler
 from rivven.app.streams_groups import streams_handler
@@ -72,11 +74,15 @@ def serve_kafka(
 ) -> None:
     """Build the table of APIs, and accept connections. Raises StartFailed."""
     requests = MemoryBudget(s.config.limits.request_memory_bytes)
+    produces = ProduceMemory(pool_bytes(requests.total_bytes))
+    s.tasks.spawn(trim_heap_after_floods(produces.filled, lambda: produces.may_be_full), "trim the heap")
     responses = MemoryBudget(s.config.limits.response_memory_bytes)
     assert s.storage.directory is not None
     s.storage.directory.hot_memory.budget = responses
     s.metrics.watch_memory(
-        lambda: requests.used_bytes, lambda: responses.used_bytes, lambda: responses.cached_bytes
+        lambda: requests.used_bytes + produces.used_bytes,
+        lambda: responses.used_bytes,
+        lambda: responses.cached_bytes,
     )
     limiting = Limiting(s.config, s.metadata, s.clock, s.metrics)
     s.handles = handles = TopicHandles(
@@ -100,6 +106,7 @@ def serve_kafka(
         handlers.authentication.raw_token,
         limiting.throttling,
         s.realms,
+        produces,
     )
     s.on_stop(Stage.CONNECTIONS, s.network.stop)
     s.network.open(

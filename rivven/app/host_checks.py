@@ -8,12 +8,20 @@ import stat
 from contextlib import suppress
 from pathlib import Path
 
+from rivven.api.produce_memory import pool_bytes
 from rivven.clock import Clock
 from rivven.config.models import Config
 from rivven.log.identity import READ_ONLY_HINT
+from rivven.workers.pool import CLIENT_PROCESSES_MAX
 
 OWN_MEMORY_BYTES = 256 << 20
-"""An allowance for the interpreter, the worker processes and a modest number of partitions."""
+"""An allowance for the interpreter, its buffers, and a modest number of connections and partitions."""
+
+WORKER_MEMORY_BYTES = 48 << 20
+"""An allowance for one worker process, apart from a cleaner's key map."""
+
+CLEANERS = 2
+"""One worker process runs the quick passes of compaction, and one the slow ones."""
 
 DESCRIPTORS_MIN = 1024
 """The file descriptor limit from which `client_limits.connections_max` can leave the log all that it needs.
@@ -73,15 +81,25 @@ def _memory_limited_cgroups(root: Path) -> list[tuple[Path, int]]:
     return found
 
 
+def memory_needed(config: Config) -> int:
+    """The memory of one broker process and its workers, with all budgets in use at once."""
+    requests = config.limits.request_memory_bytes
+    budgets = requests + pool_bytes(requests) + config.limits.response_memory_bytes
+    key_map = config.broker["log.cleaner.dedupe.buffer.size"]
+    assert isinstance(key_map, int)
+    workers = (CLEANERS + CLIENT_PROCESSES_MAX) * WORKER_MEMORY_BYTES + CLEANERS * key_map
+    return OWN_MEMORY_BYTES + budgets + workers
+
+
 def _memory_problem(config: Config, processes: int) -> str | None:
     limit = memory_limit()
-    budgets = config.limits.request_memory_bytes + config.limits.response_memory_bytes
-    needed = processes * (OWN_MEMORY_BYTES + budgets)
+    needed = processes * memory_needed(config)
     if limit is None or limit >= needed:
         return None
     return (
         f"the memory limit is {limit >> 20} MiB, but under load this broker may need {needed >> 20} MiB:"
-        " raise the limit, or lower limits.request_memory_bytes and limits.response_memory_bytes"
+        " raise the limit, or lower limits.request_memory_bytes, limits.response_memory_bytes and"
+        " log.cleaner.dedupe.buffer.size"
     )
 
 

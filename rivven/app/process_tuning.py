@@ -7,6 +7,7 @@ import ctypes
 import gc
 import sys
 from collections.abc import Callable
+from contextlib import suppress
 
 SWITCH_INTERVAL_S = 0.001
 """How long a Python thread may keep the interpreter while another waits. I/O threads hold it for
@@ -24,6 +25,9 @@ OBJECTS_TO_SETTLE = 10_000
 THAW_SECONDS = 24 * 3600.0
 """Frozen objects are searched for cycles this often, if the long-lived ones have changed. That holds the loop
 for a tenth of a second, and about half a second more for a million objects."""
+
+CALM_SECONDS = 10.0
+"""A flood is over when no producer has had to wait for memory for this long."""
 
 _M_TRIM_THRESHOLD = -1
 _M_MMAP_THRESHOLD = -3
@@ -70,6 +74,20 @@ def bound_allocator() -> None:
         return
     mallopt(_M_MMAP_THRESHOLD, MAPPED_BLOCK_BYTES)
     mallopt(_M_TRIM_THRESHOLD, 2 * MAPPED_BLOCK_BYTES)
+
+
+async def trim_heap_after_floods(flooded: asyncio.Event, is_busy: Callable[[], bool]) -> None:
+    """Until cancelled, return the heap's free pages to the system after each flood of requests.
+
+    By itself glibc returns only the top of the heap, which one lasting block can pin.
+    """
+    while True:
+        await flooded.wait()
+        while flooded.is_set() or is_busy():
+            flooded.clear()
+            await asyncio.sleep(CALM_SECONDS)
+        with suppress(AttributeError, OSError):  # Only glibc has this call.
+            ctypes.CDLL(None).malloc_trim(0)
 
 
 def freeze_startup_objects() -> None:

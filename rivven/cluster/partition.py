@@ -308,14 +308,20 @@ class Partition:
         `when_committed`, it usually needs no callback.
         """
         waiters = self._commit_waiters
+        if waiters is None:
+            waiters = self._commit_waiters = CommitWaiters()
         ended = self.deleted or not self.leads or self.log.offline_reason is not None
-        if ended or waiters is None or last_offset < self.high_watermark:
+        if ended or last_offset < self.high_watermark:
             self.when_committed(last_offset, partial(wait.settle, position, base_offset))
         # Waiters are sorted by offset. Most come in order, but a duplicate batch has an earlier offset.
         elif waiters and waiters[-1][0] > last_offset:
             waiters.add(last_offset, (wait, position, base_offset))
         else:
             waiters.append((last_offset, (wait, position, base_offset)))
+
+    def drop_timed_out_waiters(self) -> None:
+        if self._commit_waiters:
+            self._commit_waiters.drop_timed_out()
 
     def when_stored(self, last_offset: int, callback: Committed) -> None:
         """Call back when acks=1 may be answered for `last_offset`."""

@@ -21,10 +21,27 @@ object, so it is never raised.
 """
 
 
+class MemoryCharge(Protocol):
+    """What a request's wait needs of an `api.produce_memory.Charge`."""
+
+    def for_waiters(self, batches: int) -> MemoryCharge: ...
+
+    def release(self) -> None: ...
+
+
 class RequestWait:
     """The outcomes of one request's batches, by their position in it. The request waits for all as one."""
 
-    __slots__ = ("_answer", "_timer", "append_times", "outcomes", "outstanding")
+    __slots__ = (
+        "_answer",
+        "_timer",
+        "append_times",
+        "charge",
+        "ended",
+        "outcomes",
+        "outstanding",
+        "unwritten",
+    )
 
     def __init__(self, batches: int) -> None:
         self.outcomes: list[int | RivvenError] = [TIMED_OUT] * batches
@@ -32,6 +49,12 @@ class RequestWait:
         self.append_times: dict[int, int] = {}
         """By position: the log append time of each batch that has one."""
         self.outstanding = batches
+        self.unwritten = 0
+        """The batches that keep the request's frame in memory: they wait for a check, or in a write queue."""
+        self.ended = False
+        """Whether the request has been answered. After a timeout, batches are still outstanding."""
+        self.charge: MemoryCharge | None = None
+        """Set this just before `then`. It is released when the request has ended and nothing is unwritten."""
         self._answer: Callable[[], None] | None = None
 
     def settle(self, position: int, outcome: int | RivvenError, error: RivvenError | None = None) -> None:
@@ -46,6 +69,8 @@ class RequestWait:
     def then(self, answer: Callable[[], None], timers: TimerWheel, timeout_ms: int | None) -> None:
         """Call `answer` once, when no batch is outstanding or the timeout has passed. That may be now."""
         if not self.outstanding:
+            self.ended = True
+            self._release_memory()
             answer()
             return
         self._answer = answer
@@ -55,7 +80,22 @@ class RequestWait:
         answer, self._answer = self._answer, None
         if answer is not None:
             self._timer.pop(self.end, None)
+            self.ended = True
+        self._release_memory()
+        if answer is not None:
             answer()
+
+    def batch_written(self) -> None:
+        """Note that one of the `unwritten` batches needs the frame no longer."""
+        self.unwritten -= 1
+        if self.ended:
+            self._release_memory()
+
+    def _release_memory(self) -> None:
+        charge = self.charge
+        if charge is not None and not self.unwritten:
+            self.charge = charge.for_waiters(len(self.outcomes)) if self.outstanding else None
+            charge.release()
 
 
 Batch = tuple[RequestWait, int, int]
@@ -63,7 +103,7 @@ Batch = tuple[RequestWait, int, int]
 
 
 class CommitWaiters(deque[tuple[int, Committed | Batch]]):
-    """Waiters ordered by the offset they need committed. Bounded by requests in flight per connection."""
+    """Waiters ordered by the offset they need committed. Producers are charged for theirs."""
 
     __slots__ = ()
 
@@ -87,6 +127,12 @@ class CommitWaiters(deque[tuple[int, Committed | Batch]]):
                     wait.end()
             else:
                 waiter(None)
+
+    def drop_timed_out(self) -> None:
+        """Drops the oldest waiters if their requests have timed out. A missing follower may never return."""
+        while self and isinstance(waiter := self[0][1], tuple) and waiter[0].ended:
+            self.popleft()
+            waiter[0].settle(waiter[1], TIMED_OUT)
 
     def fail(self, error: RivvenError, from_offset: int = 0) -> None:
         """Fails the waiters from `from_offset` on, because the log went offline or a write failed."""

@@ -252,12 +252,19 @@ class _NoOwner:
         pass
 
 
+def _run_all(callbacks: list[Job]) -> None:
+    while callbacks:
+        callbacks.pop()()
+
+
 class WriteQueue:
-    """One partition's write queue. It needs no bound of its own: the batches belong to requests in flight,
-    whose memory is budgeted.
+    """One partition's write queue. It needs no bound of its own: a producer is charged for its batches
+    until they leave it (`when_written`), and a follower fetches no more until then.
     """
 
     __slots__ = (
+        "_after_job",
+        "_after_waiting",
         "_context",
         "_in_flight",
         "_owner",
@@ -272,11 +279,21 @@ class WriteQueue:
         self._owner = owner
         self._waiting: list[Queued] = []
         self._waiting_bytes = 0
+        self._after_waiting: list[Job] = []
+        self._after_job: list[Job] = []
+        """The callbacks of `when_written`, for the waiting batches and for those on the writer thread."""
         self._in_flight = False
         self.busy = False
         """Whether a batch is queued or being written, so that the next batch may not bypass the queue."""
         self.gathering = False
         """True while a follower queues the batches of one fetch. `release` then writes them with one call."""
+
+    def when_written(self, callback: Job) -> None:
+        """Call back once all batches of this `busy` queue are written or given up.
+
+        The callback must not use the log.
+        """
+        (self._after_waiting if self._waiting else self._after_job).append(callback)
 
     def release(self) -> None:
         if self.gathering:
@@ -300,11 +317,14 @@ class WriteQueue:
         )
         if large or beside_sync or context.slow or self._owner.in_checkpoint:
             ahead = self._seal_ahead()
+            self._after_job, self._after_waiting = self._after_waiting, []
             batches = self.take()
             self._in_flight = self.busy = True
             context.write_on_thread(partial(self._write_on_thread, batches, ahead), large=large)
         elif syncing:
             context.committer.after_round(self.advance)
+            if context.committer.failure is not None:  # No round follows a failed one.
+                _run_all(self._after_waiting)
         else:
             batches, self._waiting, self._waiting_bytes, self.busy = self._waiting, [], 0, False
             if (started := context.clock.monotonic()) > context.watched_until:
@@ -312,6 +332,8 @@ class WriteQueue:
             failure = write_all(context, batches)
             if context.clock.monotonic() - started > SLOW_WRITE_SECONDS:
                 context.note_slow_write(started)
+            if self._after_waiting:
+                _run_all(self._after_waiting)
             if failure is None:
                 self._owner.batches_written(batches)
             else:
@@ -325,6 +347,8 @@ class WriteQueue:
     def take(self) -> list[Queued]:
         batches, self._waiting = self._waiting, []
         self._waiting_bytes, self.busy = 0, self._in_flight
+        if self._after_waiting:
+            _run_all(self._after_waiting)
         return batches
 
     def _write_on_thread(self, batches: list[Queued], ahead: int) -> Job:
@@ -349,6 +373,7 @@ class WriteQueue:
     def _job_ended(self, batches: list[Queued], failure: WriteFailed | None, ahead: int) -> None:
         self._in_flight, self.busy = False, bool(self._waiting)
         self._context.sealed_ahead_bytes -= ahead
+        _run_all(self._after_job)
         if failure is None:
             self._owner.batches_written(batches)
         else:

@@ -179,13 +179,18 @@ class ProtocolCore:
         if self._filled < len(self._frame):
             return []
         if self._filled < self.expected_bytes:
-            self._grow()
+            self._move_frame(min(self.expected_bytes, max(self._allocation, 2 * self._filled)))
             return []
         frame, self._frame, self.expected_bytes = self._frame, None, 0
         assert self._buffer is not None
         self._owned[self._next_sequence] = self._buffer
         self._buffer = None
         return [self._number_frame(frame)]
+
+    def shrink_unfinished_frame(self) -> None:
+        """Free the unfilled part of the incoming frame's buffer, because the frame must wait for memory."""
+        if self._frame is not None and len(self._frame) > self._filled + 1:
+            self._move_frame(self._filled + 1)
 
     def drop_unfinished_frame(self) -> None:
         """Free the buffer of a partly received frame, because the connection has closed."""
@@ -250,13 +255,13 @@ class ProtocolCore:
         self._frame[: self._filled] = data[pos:]
         return end
 
-    def _grow(self) -> None:
-        """Move to a buffer of twice the size. The old one cannot be resized while a view of it exists."""
-        smaller = self._frame
-        assert smaller is not None
-        self._allocate(min(self.expected_bytes, 2 * self._filled))
+    def _move_frame(self, size: int) -> None:
+        """Move to a buffer of another size. The old one cannot be resized while a view of it exists."""
+        old = self._frame
+        assert old is not None
+        self._allocate(size)
         assert self._frame is not None
-        self._frame[: self._filled] = smaller
+        self._frame[: self._filled] = old[: self._filled]
 
     def _allocate(self, size: int) -> None:
         self._buffer = self._pool.take(size)

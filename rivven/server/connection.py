@@ -13,7 +13,7 @@ Everything here runs on the event loop. A request passes through these stages:
 `_may_read` lists the reasons to stop reading, which bound the memory that a connection takes. A *muted*
 connection is over its quota. A *paced* one belongs to a tenant that has sent a burst, and starts requests
 only in the time slices that dispatch gives it. `check_progress` takes shared memory back from a peer that has
-stopped sending or reading.
+stopped sending or reading. A Produce starts only while its principal has room in `api.produce_memory`.
 
 States, which only move forward:
 
@@ -77,6 +77,7 @@ from rivven.server.stalled_transfers import (
 )
 from rivven.server.transport import PlainTransport, Transport, WouldBlock, is_certificate_error, tls_reason
 from rivven.telemetry import Metrics
+from rivven.types import Principal
 
 _log = logging.getLogger("rivven.server")
 _requests = logging.getLogger("rivven.requests")
@@ -169,6 +170,7 @@ class ClientConnection:
         "_spans",
         "_tasks",
         "_turn_ends",
+        "_waiting_producer",
         "_writer_on",
         "closing_since",
         "last_activity",
@@ -228,12 +230,12 @@ class ClientConnection:
         """The running request that lets no other start."""
         self._exclusive_key = -1
         """The API key of the latest exclusive request."""
+        self._waiting_producer: Principal | None = None
+        """The principal, while its next Produce waits for memory."""
         self._init_output()
         self._reader_on = False
-        self._writer_on = False
         self._draining = False
         self._input_ended = False
-        self._output_ended = False
         self._long_poll_timer: asyncio.TimerHandle | None = None
         self._checked_activity = self.opened_at
         self._pumping = False
@@ -248,6 +250,8 @@ class ClientConnection:
     def _init_output(self) -> None:
         self._out: deque[memoryview] = deque()
         self._out_bytes = 0
+        self._writer_on = False
+        self._output_ended = False
         self._spans: SpanSender | None = None
         """The `SpanSender` that sends in place of the transport while `_out` may hold ranges of log files."""
         self._response_leases: list[Lease] = []
@@ -281,7 +285,9 @@ class ClientConnection:
     @property
     def busy(self) -> bool:
         """Whether a request is running or waiting (a parked fetch, a join), so a quiet client is not idle."""
-        return bool(self._produces or self._exclusive or self._mute.active or self._in_line)
+        return bool(
+            self._produces or self._exclusive or self._mute.active or self._in_line or self._waiting_producer
+        )
 
     def drain(self) -> None:
         """Finish what is in flight, answer it, then close; parked long polls are dropped."""
@@ -346,6 +352,8 @@ class ClientConnection:
             self._exclusive = None
         if self._pacing.waiting:
             self._pacing.answered(self)
+        if self._waiting_producer is not None:
+            self._dispatch.produce_memory.forget(self._waiting_producer, self._resume_producing)
         self.session.detach()
         self._release_all()
         self._closed(self)
@@ -393,7 +401,7 @@ class ClientConnection:
         """Notice a reset that lies behind unread requests.
 
         uvloop calls the reader of a reset socket once, and then stops watching it without saying so. That
-        call counts as activity, so quiet connections need no check.
+        call counts as activity, so a quiet connection needs no check unless its Produce waits for memory.
         """
         self._checked_activity = self.last_activity
         if self._serves_after_disconnect and self.transport.socket.getsockopt(
@@ -435,7 +443,7 @@ class ClientConnection:
 
         The listener calls this a few times a second.
         """
-        if self.last_activity != self._checked_activity:
+        if self.last_activity != self._checked_activity or self._waiting_producer is not None:
             self._check_reset()
         fault = None
         if self._writer_on and self._out:
@@ -531,6 +539,7 @@ class ClientConnection:
             and not self._memory.waiting
             and not self._mute.active
             and not self._in_line
+            and self._waiting_producer is None
             and self._out_bytes <= WRITE_HIGH_WATER_BYTES
             and (not self._queue or self._unleased_bytes() <= READ_AHEAD_BYTES)
             # Before its login, a client gets one request at a time.
@@ -710,6 +719,8 @@ class ClientConnection:
         self._memory.expect(
             self._core.expected_bytes, self._update_reading, known=subject is not None, who=who
         )
+        if self._memory.waiting:
+            self._core.shrink_unfinished_frame()
 
     # -- requests --------------------------------------------------------------------------------------------
 
@@ -734,6 +745,8 @@ class ClientConnection:
                     queue[0].data[0:2] != PRODUCE_KEY or self.session.expects_raw_token
                 ):
                     return
+                if dispatch.produce_memory.may_be_full and self._must_wait_to_produce(queue[0]):
+                    return
                 now = self._clock.monotonic()
                 if paced and now >= self._turn_ends:
                     if subject is not None and not self._in_line:
@@ -743,6 +756,20 @@ class ClientConnection:
                 self._start(queue.popleft(), now)
         finally:
             self._pumping = False
+
+    def _must_wait_to_produce(self, frame: Frame) -> bool:
+        """Whether this is a Produce for which there is no memory. If so, the connection waits for it."""
+        subject, pool = self.session.subject, self._dispatch.produce_memory
+        if subject is None or frame.data[0:2] != PRODUCE_KEY or self.session.expects_raw_token:
+            return False
+        if self._waiting_producer is None and not pool.has_room(subject.principal):
+            self._waiting_producer = subject.principal
+            pool.when_room(subject.principal, self._resume_producing)
+        return self._waiting_producer is not None
+
+    def _resume_producing(self) -> None:
+        self._waiting_producer = None
+        self._resume()
 
     def _run_time_slice(self, seconds: float) -> None:
         """Dispatch calls this to give a paced connection a time slice of `seconds`."""

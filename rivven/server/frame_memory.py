@@ -13,7 +13,7 @@ from rivven.server.stalled_transfers import TransferProgress
 
 LEASED_FRAME_BYTES = 128 * 1024
 """Frames above this size take a lease from the request memory budget before they are received; smaller ones
-are bounded by what a connection reads ahead and has in flight."""
+are bounded by what a connection reads ahead, and by `api.produce_memory` once they have started."""
 
 LEASED_UNAUTHENTICATED_FRAME_BYTES = 16 * 1024
 """Before authentication, frames above this size need a memory lease.

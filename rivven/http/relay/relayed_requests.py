@@ -19,6 +19,9 @@ from rivven.rights.authorizer import Subject
 from rivven.rights.quotas import BURST_S, PRODUCE_BYTES, PRODUCE_WAIT_MAX_S, Debt
 from rivven.types import Principal
 
+MEMORY_WAIT_S = 1.5
+"""How long a write waits for memory. With the wait for replicas, that fits into a call to another node."""
+
 VERSIONS = {
     ApiKey.LIST_TRANSACTIONS: 0,
     ApiKey.DESCRIBE_TRANSACTIONS: 0,
@@ -232,13 +235,31 @@ class RelayedRequests:
         ):
             await room.wait()
 
+    async def _wait_for_produce_memory(self, who: Principal) -> None:
+        """Wait in turn with the caller's Kafka connections. Raises REQUEST_TIMED_OUT."""
+        pool = self._dispatch.produce_memory
+        if pool.has_room(who):
+            return
+        room = asyncio.Event()
+        pool.when_room(who, room.set)
+        try:
+            async with asyncio.timeout(MEMORY_WAIT_S):
+                await room.wait()
+        except TimeoutError:
+            reason = f"earlier writes to node {self._node_id} still wait for a disk or a follower"
+            raise RivvenError(reason, ErrorCode.REQUEST_TIMED_OUT) from None
+        finally:
+            pool.forget(who, room.set)
+
     async def _serve(self, call: KafkaCall | DataCall) -> tuple[bytes, int]:
         """Serve a relayed Kafka request as a client's connection would, so that this node authorises it,
         charges its quotas and audits it.
         """
-        if peek_request_header(call.frame)[0] not in VERSIONS:
+        key, subject = peek_request_header(call.frame)[0], call.subject
+        if key not in VERSIONS:
             raise InvalidRequest(NOT_RELAYED)
-        subject = call.subject
+        if key == ApiKey.PRODUCE:
+            await self._wait_for_produce_memory(subject.principal)
         listener = ListenerFacts(subject.listener, subject.tls, False, "", 0)
         session = Session(listener, subject.host, None, self._unlisted, subject=subject, awaits_bucket=True)
         session.id = call.request_id

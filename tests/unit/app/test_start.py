@@ -9,6 +9,7 @@ import resource
 import sys
 import weakref
 from pathlib import Path
+from types import SimpleNamespace
 
 import pytest
 
@@ -19,6 +20,7 @@ from rivven.app.process_tuning import (
     freeze_after_growth,
     freeze_startup_objects,
     raise_descriptor_limit,
+    trim_heap_after_floods,
 )
 from rivven.app.serve import announce_ready, print_failure
 from rivven.app.storage import open_files
@@ -125,6 +127,18 @@ async def test_frozen_objects_are_not_searched_while_nothing_grows_or_is_deleted
     await until(lambda: len(looks) > 3)
     settling.cancel()
     assert not thaws
+
+
+async def test_heap_is_trimmed_once_after_a_flood_has_ended(monkeypatch: pytest.MonkeyPatch) -> None:
+    flooded, busy, trims = asyncio.Event(), [False, True, True], []
+    libc = SimpleNamespace(malloc_trim=lambda _: trims.append(len(busy)))
+    monkeypatch.setattr(ctypes, "CDLL", lambda _: libc)
+    monkeypatch.setattr("rivven.app.process_tuning.CALM_SECONDS", 0)
+    trimming = asyncio.ensure_future(trim_heap_after_floods(flooded, busy.pop))
+    flooded.set()
+    await until(lambda: trims)
+    trimming.cancel()
+    assert trims == [0]
 
 
 def test_allocator_tuning_is_skipped_when_libc_has_no_mallopt(monkeypatch: pytest.MonkeyPatch) -> None:
