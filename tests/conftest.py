@@ -18,7 +18,7 @@ from typing import Any
 import pytest
 from hypothesis import settings
 
-from tests import isolation, leaks, skips
+from tests import isolation, leaks, long_files, skips
 from tests.effort import SHARE
 from tests.heap import freeze_heap, warn_of_garbage
 from tests.interop.programs import JavaPrograms, NodePrograms, java_programs, node_programs
@@ -88,6 +88,7 @@ def pytest_configure(config: pytest.Config) -> None:
     config.pluginmanager.register(leaks)  # pytest calls no hook of this file for a session fixture.
     config.pluginmanager.register(isolation)
     config.pluginmanager.register(skips)
+    config.pluginmanager.register(long_files)
 
 
 @pytest.hookimpl(optionalhook=True)
@@ -117,12 +118,13 @@ def _watch(item: pytest.Item) -> None:
 
 @pytest.hookimpl(wrapper=True)
 def pytest_collection() -> Any:
-    """Collected tests stay to the end, so the garbage collector need not search them again and again."""
+    """Collected tests stay to the end, so the garbage collector need not search them again and again.
+
+    Even one search takes each worker a second, so the collection's garbage is frozen too."""
     gc.disable()
     try:
         return (yield)
     finally:
-        gc.collect()
         freeze_heap()
         gc.enable()
 

@@ -3,6 +3,8 @@
 import re
 from pathlib import Path
 
+from tests.long_files import is_long
+
 ROOT = Path(__file__).resolve().parents[2]
 PAGE = (ROOT / "docs/internals/promises.md").read_text()
 TESTS = re.findall(r"`(tests/[\w/]+\.py(?:::\w+)*)`", PAGE)
@@ -29,3 +31,4 @@ def test_make_test_runs_the_tests_of_the_promises(pytestconfig):
     long, short = pytestconfig.long_functions, pytestconfig.short_functions
     long_files = {test.partition("::")[0] for test in long} - {test.partition("::")[0] for test in short}
     assert [test for test in TESTS if test in long or test in long_files] == []
+    assert [test for test in TESTS if is_long(ROOT / test.partition("::")[0])] == []

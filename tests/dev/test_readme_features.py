@@ -5,6 +5,7 @@ import re
 import pytest
 
 from tests.architecture.source import ROOT
+from tests.long_files import is_long
 
 TOUR = "tests/features/test_tour.py::test_"
 SETUP = "tests/deployment/test_setup_files.py::test_"
@@ -60,3 +61,4 @@ def test_tests_of_a_feature_exist_and_are_not_slow(feature, pytestconfig):
         file, _, function = test.partition("::")
         assert f"def {function}(" in (ROOT / file).read_text()
         assert test not in pytestconfig.long_functions
+        assert not is_long(ROOT / file)

@@ -21,7 +21,7 @@ def jobs():
 
 
 def files_under(jobs, marks):
-    commands = [shlex.split(job.command) for job in jobs]
+    commands = [shlex.split(job.command) for job in jobs if marks in job.command]
     return Counter(word for words in commands if marks in words for word in words if word in FILES)
 
 
@@ -30,8 +30,9 @@ def test_every_ci_test_is_in_exactly_one_soak_job(jobs, marks):
     assert files_under(jobs, marks) == Counter(FILES.keys())
 
 
-def test_every_nightly_test_is_in_a_soak_job(jobs, pytestconfig):
-    """The marks are those of all tests that this run has collected, selected or not."""
+@pytest.mark.parametrize("target", ["test", pytest.param("slow", marks=pytest.mark.medium)])
+def test_every_nightly_test_is_in_a_soak_job(jobs, pytestconfig, target):
+    """The marks are those of all collected tests, selected or not. Only `make slow` collects every file."""
     marked = {path.relative_to(ROOT).as_posix() for path in pytestconfig.nightly_files}
     assert marked - set(files_under(jobs, "nightly")) == set(), "add them to NIGHTLY_BY_FIXTURE"
 

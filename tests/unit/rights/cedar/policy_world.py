@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable
+from functools import cache
 from pathlib import Path
 
 from rivven.rights.authorizer import Action, Decision, Subject
@@ -46,6 +47,9 @@ class Roles:
         self.version += 1
 
 
+default_schema = cache(load_schema)
+
+
 def write(directory: Path, text: str, name: str = "a.cedar") -> Path:
     """A policy file in a directory."""
     directory.mkdir(exist_ok=True)
@@ -57,7 +61,7 @@ def write(directory: Path, text: str, name: str = "a.cedar") -> Path:
 def book(directory: Path, text: str) -> ValidatedPolicies:
     """The policies of a text, validated against the shipped schema."""
     write(directory, text)
-    return load_policies(directory, load_schema())
+    return load_policies(directory, default_schema())
 
 
 def policy(directory: Path, text: str) -> Policy:

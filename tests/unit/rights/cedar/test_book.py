@@ -5,9 +5,9 @@ from __future__ import annotations
 import pytest
 
 from rivven.rights.cedar import validated_policies
-from rivven.rights.cedar.policies import load_schema
 from rivven.rights.cedar.statements import split_statements
 from rivven.rights.cedar.validated_policies import PoliciesRefused, ValidatedPolicies, parse_policies
+from tests.unit.rights.cedar.policy_world import default_schema
 
 FINE = '@id("fine") permit(principal, action == Action::"Read", resource is Topic);\n'
 
@@ -15,7 +15,7 @@ FINE = '@id("fine") permit(principal, action == Action::"Read", resource is Topi
 def parse(*texts: str) -> ValidatedPolicies:
     """The policies of files called a.cedar, b.cedar, ..."""
     named = {f"{'abc'[number]}.cedar": text for number, text in enumerate(texts)}
-    return parse_policies(named, "policies", load_schema())
+    return parse_policies(named, "policies", default_schema())
 
 
 def refusal(*texts: str) -> str:

@@ -14,11 +14,11 @@ from rivven.rights.cedar import cedarpy_wrapper
 from rivven.rights.cedar.engine import CompiledPolicies
 from rivven.rights.cedar.evaluation import Asker
 from rivven.rights.cedar.nesting_limit import NestedTooDeep, limit_nesting, merge_conditions
-from rivven.rights.cedar.policies import load_schema
 from rivven.rights.cedar.statements import split_statements
 from rivven.rights.cedar.validated_policies import PoliciesRefused, parse_policies
 from rivven.types import Operation, ResourceType
 from tests.effort import examples
+from tests.unit.rights.cedar.policy_world import default_schema
 
 POLICY = '@id("x")\npermit(principal, action, resource)\nwhen {{ {} }};'
 ALICE = Asker("alice", (), (), None, {"client_id": "a"})
@@ -43,7 +43,9 @@ DEEP = {
 
 
 def answer(condition: str) -> Verdict:
-    rules = CompiledPolicies(parse_policies({"a.cedar": POLICY.format(condition)}, "policies", load_schema()))
+    rules = CompiledPolicies(
+        parse_policies({"a.cedar": POLICY.format(condition)}, "policies", default_schema())
+    )
     return rules.decide_named(ALICE, Operation.READ, ResourceType.TOPIC, "t").verdict
 
 

@@ -4,12 +4,12 @@ from pathlib import Path
 
 import pytest
 
-from rivven.rights.cedar.policies import load_policies, load_schema
+from rivven.rights.cedar.policies import load_policies
 from rivven.rights.cedar.validated_policies import PoliciesRefused
 from rivven.rights.cedar.vocabulary import ACTIONS, CONTEXT, RESOURCES, is_valid, schema_text
 from rivven.rights.operations import VALID_OPERATIONS
 from rivven.types import Operation, ResourceType
-from tests.unit.rights.cedar.policy_world import write
+from tests.unit.rights.cedar.policy_world import default_schema, write
 
 TYPES = ("User", "Role", "Group", "Token", "Topic", "ConsumerGroup", "Cluster", "TransactionalId", "Tenant")
 PAIRS = [(operation, kind) for operation in ACTIONS for kind in RESOURCES]
@@ -36,7 +36,7 @@ def test_cedar_schema_allows_every_request_that_the_broker_can_make(
     write(tmp_path, f'@id("x") permit({scope});')
     accepted = True
     try:
-        load_policies(tmp_path, load_schema())
+        load_policies(tmp_path, default_schema())
     except PoliciesRefused:
         accepted = False
     assert accepted is is_valid(operation, kind)
