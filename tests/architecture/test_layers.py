@@ -7,6 +7,8 @@ import subprocess
 import sys
 from pathlib import Path
 
+import pytest
+
 from tests.architecture.source import ROOT, modules, modules_imported, select
 
 # The command line starts a broker and reads its files offline; for everything else it is a Kafka client.
@@ -52,6 +54,7 @@ CLI_MAY_IMPORT = {
 }
 
 
+@pytest.mark.medium
 def test_imports_satisfy_the_import_linter_contracts() -> None:
     done = subprocess.run(
         [Path(sys.executable).with_name("lint-imports"), "--no-cache"],

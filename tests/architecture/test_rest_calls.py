@@ -121,6 +121,7 @@ def test_generated_types_have_the_fields_of_the_models():
         )
 
 
+@pytest.mark.medium
 def test_types_of_answers_are_imported_only_for_the_type_check():
     """Making their classes would slow down the start of every command."""
     for module in modules():

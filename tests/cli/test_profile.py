@@ -90,6 +90,7 @@ def test_profile_without_tls_looks_for_the_admin_api_only_at_the_given_host(home
     assert json.loads(made)["settings"]["admin.url"].startswith("http://localhost:")
 
 
+@pytest.mark.medium
 def test_profile_is_stored_although_its_broker_is_unreachable(home):
     with socket.socket() as closed:
         closed.bind(("127.0.0.1", 0))

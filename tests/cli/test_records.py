@@ -105,6 +105,7 @@ def test_produce_command_sends_buffered_lines_when_its_input_pipe_pauses(
     assert [item.value for item in reference.read(topic)] == [line.rstrip() for line in lines]
 
 
+@pytest.mark.medium
 def test_produce_command_stops_at_an_invalid_line_and_reports_how_many_were_written(
     cli: Cli, reference: Reference, topic: str, tmp_path: Path
 ) -> None:
@@ -150,6 +151,7 @@ def test_produce_command_reports_oversized_records_and_missing_topics(
     assert run(["--command-config", str(cli.file), "produce", f"{topic}-missing", "x"]) == 13
 
 
+@pytest.mark.medium
 def test_consume_command_format_strings_print_the_same_as_kcat(cli: Cli, kcat: str, topic: str) -> None:
     cli.ok(
         "produce", topic, "--key", "k", "--header", "a=1", "--header", "a=x,y", content="größe\n\n".encode()

@@ -52,6 +52,7 @@ def test_consumer_group_reassigns_a_partition_only_after_its_owner_revoked_it(ei
     assert (topic.topic_id, topic.partitions[0].committed_offset) == (topic_id, 7)
 
 
+@pytest.mark.medium
 def test_consumer_group_can_be_changed_by_a_non_member_only_when_empty(either):
     name, member = first_member(either)
     delete, kind = m.DeleteGroupsRequest(groups_names=[name]), m.OffsetDeleteRequest
@@ -74,6 +75,7 @@ def test_consumer_group_can_be_changed_by_a_non_member_only_when_empty(either):
     )
 
 
+@pytest.mark.medium
 def test_static_member_gets_its_partitions_back_after_rejoining(either):
     name, first = first_member(either, instance_id="i", server_assignor="range")
     second, epoch = Member(either, name, **first.fields), first.epoch

@@ -62,6 +62,7 @@ def test_a_share_group_reads_added_partitions_from_their_start(admin, start, fir
     assert_gets_only_the_added(Sharer(admin, name) if first == "another member" else member)
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize("way", ["leaves", "expires", "unsubscribes"])
 def test_share_group_reads_partitions_added_while_it_had_no_reader(admin, way):
     name, member = begun(admin)

@@ -149,6 +149,7 @@ def test_share_group_delivers_transactional_records_by_its_isolation_level(admin
     until(lambda: one.fetch() == [] and one.progress() == (6, 0))
 
 
+@pytest.mark.medium
 def test_share_group_moves_past_deleted_records_and_recreated_topics(admin):
     name, one, two = queue(admin, b"a", b"b", b"c", b"d")
     assert one.wait(max_records=2, share_acquire_mode=1) and one.acknowledge((0, 0, RELEASE)) == 0

@@ -99,6 +99,7 @@ def test_streams_internal_topics_are_sized_from_the_topology(either):
         assert other.join() == 0 and StreamsStatus.INCORRECTLY_PARTITIONED_TOPICS in other.statuses
 
 
+@pytest.mark.medium
 def test_streams_group_assigns_standbys_and_endpoints_and_drops_an_expired_member(admin):
     name, first = first_thread(admin, user_endpoint=Beat.Endpoint(host="a", port=65_000))
     second = stateful(admin, name, user_endpoint=Beat.Endpoint(host="b", port=1))

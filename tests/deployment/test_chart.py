@@ -172,6 +172,7 @@ def test_helm_chart_gives_each_pod_its_id_and_addresses_and_only_the_first_may_b
     Secret(base64.b64decode(secrets(made)["rivven-cluster"]["secret"]).decode())
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize("replicas", [1, 3])
 def test_helm_chart_passes_the_region_on_without_enabling_cluster_mode(tmp_path, replicas):
     block = yaml.safe_load(blocks(ROOT / "docs/operate/regions.md", "Name the region")[0][1])
@@ -221,6 +222,7 @@ def ids(spec):
     return [spec["securityContext"].get(key) for key in ("runAsUser", "runAsGroup", "fsGroup")]
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize(
     ("arguments", "value", "openshift"),
     [([OPENSHIFT], None, True), ([], True, True), ([], None, False), ([OPENSHIFT], False, False)],
@@ -255,6 +257,7 @@ def test_helm_chart_upgrade_keeps_user_1000_for_pods_that_openshift_already_admi
     assert upgraded(openshift=True, podSecurityContext={"fsGroup": 2000}) == [None, None, 2000]
 
 
+@pytest.mark.medium
 def test_helm_chart_applies_common_kubernetes_values():
     spread = {"topologyKey": "row", "maxSkew": 2, "whenUnsatisfiable": "DoNotSchedule"}
     source = {"prefix": "AWS_", "secretRef": {"name": "aws"}}
@@ -360,6 +363,7 @@ def test_helm_chart_has_no_port_for_records_by_default():
     assert [port["name"] for port in container(made)["ports"]] == ["kafka", "admin"]
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize("servers", [[], [{"ipBlock": {"cidr": "192.0.2.53/32"}}]], ids=["any", "named"])
 @pytest.mark.slow_variants
 def test_helm_chart_lets_dns_queries_reach_any_host_unless_servers_are_named(servers):

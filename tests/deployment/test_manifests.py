@@ -135,6 +135,7 @@ def test_default_helm_chart_equals_the_kustomize_base():
     assert template["spec"]["containers"][0]["image"] == f"rivven:{__version__}"
 
 
+@pytest.mark.medium
 def test_every_helm_chart_value_changes_the_rendered_manifests(tmp_path):
     values = {
         "image": {"repository": "own", "tag": "new"},
@@ -153,6 +154,7 @@ def test_every_helm_chart_value_changes_the_rendered_manifests(tmp_path):
     assert config.admin_names == {"events", "console"}
 
 
+@pytest.mark.medium
 def test_common_chart_values_reach_the_pod_spec():
     for_pod = {
         "imagePullSecrets": [{"name": "registry"}],

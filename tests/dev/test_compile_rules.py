@@ -60,6 +60,7 @@ def test_compiled_rule_engine_is_ignored_after_its_source_changes(checkout, chan
     assert compiled.current_build(checkout) is None
 
 
+@pytest.mark.medium
 def test_rule_engine_build_without_a_compiler_explains_why_unless_run_in_background(checkout):
     asked = python("tools/compile_rules.py", cwd=checkout, CC="/no/such/compiler")
     assert asked.returncode == 1 and "runs as Python: there is no C compiler" in asked.stderr
@@ -77,6 +78,7 @@ def test_failed_rule_engine_build_leaves_no_files(checkout, monkeypatch):
     assert not (checkout / compiled.BUILDS).exists() and not (checkout / "build/rules").exists()
 
 
+@pytest.mark.medium
 @needs_compiler
 @pytest.mark.skipif(sys.platform != "linux", reason="looks at /proc")
 def test_background_rule_engine_build_blocks_nothing_and_ends_with_the_broker(checkout):

@@ -84,6 +84,7 @@ def test_step_may_not_give_up_after_it_has_acted():
         play(Halfway(), 0, 1)
 
 
+@pytest.mark.medium
 def test_search_shrinks_a_failure_to_the_steps_that_it_needs():
     with pytest.raises(AssertionError) as failure:
         search(lambda: nullcontext(Stacking(room=1)), steps=8, histories=50)

@@ -63,6 +63,7 @@ async def test_aiokafka_group_rebalances_when_members_join_and_leave(
         await member.stop()
 
 
+@pytest.mark.medium
 async def test_aiokafka_resumes_from_its_committed_offset(user: Connection, topic: str) -> None:
     await produce(user, topic, samples(6))
     partition = TopicPartition(topic, 0)
@@ -74,6 +75,7 @@ async def test_aiokafka_resumes_from_its_committed_offset(user: Connection, topi
         assert await consume(consumer, 4) == samples(6)[2:]
 
 
+@pytest.mark.medium
 async def test_aiokafka_finds_offsets_by_timestamp(user: Connection, topic: str) -> None:
     rows = samples(10)
     await produce(user, topic, rows)

@@ -230,6 +230,7 @@ def test_releasing_or_acknowledging_a_record_wakes_another_waiting_share_group_m
     Sharing().run(scenario)
 
 
+@pytest.mark.medium
 @simulated
 async def test_waiting_share_group_members_get_records_in_turn(world):
     await world.share([(1,)] * 2)
@@ -315,6 +316,7 @@ def test_fetch_sessions_deliver_all_available_records_without_further_traffic(se
     Sharing(seed).run(history)
 
 
+@pytest.mark.medium
 def test_fetch_simulation_detects_a_lost_wakeup(monkeypatch):
     monkeypatch.setattr(sessions.ShareSession, "wake", lambda *_: None)
     with pytest.raises(AssertionError, match="timed out"):

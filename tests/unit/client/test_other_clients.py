@@ -41,6 +41,7 @@ def test_profile_is_translated_to_faststream_broker_arguments(monkeypatch: pytes
         settings_for("faststream", Profile("p", SCRAM))
 
 
+@pytest.mark.medium
 def test_faststream_settings_for_aiokafka_carry_the_login_as_a_security_object() -> None:
     security = pytest.importorskip("faststream.security")
     given = settings_for("faststream", Profile("p", SCRAM))

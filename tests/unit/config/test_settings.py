@@ -30,6 +30,7 @@ def test_every_setting_default_is_valid_and_round_trips_through_text(setting: Se
     assert setting.doc.endswith(".")
 
 
+@pytest.mark.medium
 @given(st.text(max_size=40))
 def test_parsing_random_text_as_a_setting_gives_a_valid_value_or_a_value_error(text: str) -> None:
     for setting in EVERY_SETTING:

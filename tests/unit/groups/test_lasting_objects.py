@@ -46,6 +46,7 @@ async def loaded(store, tasks):
     return groups
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize("stored", [group_with_members, group_with_an_offset])
 async def test_group_coordinators_estimate_of_its_long_lived_objects_is_near_the_garbage_collectors_count(
     tasks, stored

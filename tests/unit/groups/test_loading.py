@@ -109,6 +109,7 @@ async def test_index_of_the_group_offsets_log_is_written_sooner_when_records_are
     assert (await opened(store)).read <= 3
 
 
+@pytest.mark.medium
 async def test_index_of_a_large_group_offsets_log_is_rewritten_rarely_and_copies_no_records():
     store = MemoryStore()
     journal = (await opened(store)).journal

@@ -62,6 +62,7 @@ class Queue:
         pytest.fail("the group has no bound")
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize("bound", ["count", "memory", "long name"])
 def test_share_group_at_its_limit_of_delayed_jobs_takes_no_more_until_some_finish(monkeypatch, bound):
     monkeypatch.setattr(job_delivery, "WAITING_MAX", 2000 if bound == "count" else 10**6)

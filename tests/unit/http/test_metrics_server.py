@@ -185,6 +185,7 @@ async def test_silent_metrics_connections_neither_accumulate_nor_lock_others_out
         writer.close()
 
 
+@pytest.mark.medium
 def test_metrics_library_is_imported_only_at_the_first_scrape():
     program = """
 import asyncio, sys, urllib.request

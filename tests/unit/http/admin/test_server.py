@@ -251,6 +251,7 @@ async def test_request_that_waits_behind_another_does_not_wake_the_loop(pki: Pki
         writer.close()
 
 
+@pytest.mark.medium
 async def test_admin_response_larger_than_the_socket_buffers_arrives_complete(pki: Pki) -> None:
     body = bytes(range(256)) * 40_000
 
