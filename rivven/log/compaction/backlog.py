@@ -6,7 +6,7 @@ records, not for partitions: from the round that first finds them due, until the
 
 from __future__ import annotations
 
-from collections.abc import Hashable, Set
+from collections.abc import Set
 from dataclasses import dataclass, field
 from typing import NamedTuple
 
@@ -33,11 +33,9 @@ class Backlog:
     """The uncompacted part of each partition's closed segments. Times are monotonic seconds."""
 
     def __init__(self) -> None:
-        self._partitions: dict[Hashable, _Partition] = {}
+        self._partitions: dict[object, _Partition] = {}
 
-    def note(
-        self, log: Hashable, dirty_bytes: int, first_dirty: int, due_end: int | None, now: float
-    ) -> None:
+    def note(self, log: object, dirty_bytes: int, first_dirty: int, due_end: int | None, now: float) -> None:
         """Notes a partition's state. `due_end` is the end offset of the pass that is due, if one is."""
         partition = self._partitions.setdefault(log, _Partition())
         partition.dirty_bytes = dirty_bytes
@@ -48,10 +46,10 @@ class Backlog:
         if not marks or (now - marks[-1].time >= MARK_SECONDS and len(marks) < MARKS_KEPT):
             marks.append(_Mark(due_end, now))
 
-    def forget(self, log: Hashable) -> None:
+    def forget(self, log: object) -> None:
         self._partitions.pop(log, None)
 
-    def retain(self, present: Set[Hashable]) -> None:
+    def retain(self, present: Set[object]) -> None:
         for log in self._partitions.keys() - present:
             del self._partitions[log]
 
