@@ -24,7 +24,7 @@ RESTART_IN_DOUBT: Final = FindingCode(
     "RESTART_IN_DOUBT",
     Severity.WARNING,
     "restart",
-    "A node may not start again: a provider that it needs is unreachable, or its check has no result.",
+    "A node may not start again: its key provider is unreachable, or its restart check has no result.",
     "do not restart any node; make the provider reachable, and check again",
     unhealthy=True,
 )
@@ -77,7 +77,7 @@ def restart_objections(node: NodeRestart) -> Iterator[Finding]:
         yield RESTART_IN_DOUBT.finding(text, subject=name, nodes=node_ids, remedy="ask again")
     for problem in node["problems"]:
         if problem["unreachable"]:
-            code, opening = RESTART_IN_DOUBT, f"do not restart {name} while a provider is unreachable"
+            code, opening = RESTART_IN_DOUBT, f"do not restart {name} while its key provider is unreachable"
         elif node["verdict"] == "would_fail":
             code, opening = RESTART_WOULD_FAIL, f"do not restart {name}, it would not start again"
         else:

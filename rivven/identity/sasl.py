@@ -189,7 +189,7 @@ class SaslExchange:
     def conclude(self, step: Step, now_ms: int) -> Step:
         """Updates the state of the SASL exchange from an authenticator's result."""
         if self.state is not SaslState.TOKENS:
-            return self._fail(Rejected("the mechanism answered outside a SASL exchange"))
+            return self._fail(Rejected("the credential check finished after the SASL exchange had ended"))
         if isinstance(step, Challenge):
             if self._tokens >= TOKENS_MAX:
                 return self._fail(Rejected("the client sent too many SASL messages"))

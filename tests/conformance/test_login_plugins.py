@@ -212,7 +212,7 @@ def test_dead_letters_wait_for_a_leaver_and_do_not_pass_to_a_local_namesake(node
         reject_all(admin, held)
         assert node.logs(f"{held}' wait: User:{user} is disabled or deleted")
         assert web_of(node).post("/v1/users", {"name": user}).status == 201
-        assert node.logs(f"{held}' wait: User:{user} is no longer a user of the password provider")
+        assert node.logs(f"{held}' wait: User:{user} is no longer a valid name for a user")
         assert letters(admin, held) == []
 
 

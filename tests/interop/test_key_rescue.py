@@ -145,7 +145,7 @@ def test_check_of_a_restart_logs_in_anew_and_tells_an_outage_from_a_loss(bao, ke
 
             relay.cut()
             assert verdict(site)[0] == "unreachable"
-            assert site.broker.logs("do not restart this broker while a provider is unreachable")
+            assert site.broker.logs("do not restart this broker while its key provider is unreachable")
             relay.join()
             assert verdict(site) == ("would_start", "")
 

@@ -199,7 +199,9 @@ class RestartCheck:
         self._logged_at = now
         for reason, hint, unreachable, _ in verdict.problems:
             if unreachable:
-                _log.error("do not restart this broker while a provider is unreachable: %s; %s", reason, hint)
+                _log.error(
+                    "do not restart this broker while its key provider is unreachable: %s; %s", reason, hint
+                )
             else:
                 _log.error("do not restart this broker, it would not start again: %s; %s", reason, hint)
         for reason in verdict.unchecked:

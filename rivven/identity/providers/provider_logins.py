@@ -350,7 +350,7 @@ class ProviderLogins:
     def groups_left(self, principal: Principal, stored: tuple[str, ...]) -> tuple[str, ...] | str:
         """Returns the groups that a stored login still has, or a text that says why it cannot act."""
         if (name := self.name_of(principal)) is None:
-            return "is no longer a user of the password provider"
+            return "is no longer a valid name for a user of the password provider"
         if (standing := self._standings.get(name)) is None:
             if not self.calls.lookup_problem:
                 return "could not be looked up at the password provider"

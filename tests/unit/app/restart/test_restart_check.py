@@ -93,7 +93,7 @@ async def test_part_without_a_result_is_never_fine_and_keeps_its_problems(runnin
         assert check.verdict.state == state
     assert "hunter2" not in str(check.verdict)
     # An unchanged verdict is not logged again at once.
-    assert caplog.text.count("do not restart this broker while a provider is unreachable") == 3
+    assert caplog.text.count("do not restart this broker while its key provider is unreachable") == 3
 
 
 async def test_no_process_is_started_where_the_memory_limit_leaves_no_room(tmp_path, config, monkeypatch):
