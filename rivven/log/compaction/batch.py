@@ -9,6 +9,7 @@ The rules are Kafka's:
 - Of each key only the last record stays. Aborted records are removed at once.
 - A tombstone gets a horizon when a pass first keeps it, and is removed once that has passed. A batch that
   reaches beyond the key map gets none, because the values that its later tombstones delete are still there.
+  For the same reason, a horizon that such a batch has from the leader does not count yet.
 - A marker that is no longer needed is treated like a tombstone, because a slow consumer may have read the
   batches of its transaction.
 - Base offset, last offset delta, epochs and producer fields never change.
@@ -115,12 +116,12 @@ def clean_batch(batch: memoryview, header: BatchHeader, rules: CleaningRules, ne
     if header.record_count == 0:
         stays = needed or header.last_offset >= rules.end_offset
         return _UNCHANGED if stays else Cleaned(Kept.DROPPED)
+    fully_mapped = header.last_offset < rules.end_offset
     try:
         body = decompressed_view(batch, 0, header, rules.inflate_limit)
-        chosen = select_records(body, header, rules.key_map, rules.horizon_passed(header))
+        chosen = select_records(body, header, rules.key_map, fully_mapped and rules.horizon_passed(header))
     except RecordsUnreadable:
         return Cleaned(Kept.UNREADABLE)
-    fully_mapped = header.last_offset < rules.end_offset
     starts_horizon = chosen.has_tombstones and fully_mapped and rules.sets_horizon(header)
     removed = header.record_count - chosen.kept
     if not removed and not starts_horizon:

@@ -15,6 +15,8 @@ from rivven.log.compaction.cleaning_pass import CompactionPass, PassSettings
 from rivven.log.compaction.key_map import ENTRY_BYTES
 from rivven.log.segment_rewrite import SourceSegment, Target, read_batches
 from rivven.records.batch import (
+    DELETE_HORIZON,
+    HEADER_BYTES,
     Record,
     assemble_batch,
     build_batch,
@@ -111,6 +113,23 @@ def test_compaction_with_a_small_key_map_takes_several_passes_and_advances_in_ea
             segments = [replace(segments[0], size_bytes=files.size(segments[0].path))]
     assert keys_in(files, segments[0].path) == [(b"%d" % n, 240 + n) for n in range(60)]
     assert 5 < passes < 40
+
+
+def test_expired_tombstone_beyond_a_full_key_map_stays_until_its_value_is_removed() -> None:
+    """A follower has the old value, and copies the tombstones with the leader's delete horizon."""
+    tombstones = batch(1, *(b"%d" % n for n in range(11)), b"deleted", value=None)
+    header = parse_header(tombstones)._replace(attributes=DELETE_HORIZON)
+    content = batch(0, b"deleted") + assemble_batch(header, tombstones[HEADER_BYTES:])
+    files, [segment] = disk(content)
+    first_dirty = 1
+    for expected_end in (12, 13):
+        work = CompactionPass(files, settings(slots=16))
+        first_dirty = work.map_keys([segment], first_dirty, 13).end_offset
+        assert first_dirty == expected_end
+        if work.rewrite([segment], OUT).changed:
+            files.rename(OUT.path, segment.path)
+            segment = replace(segment, size_bytes=files.size(segment.path))
+    assert keys_in(files, segment.path) == []
 
 
 def test_compaction_does_not_rescan_the_keys_of_already_compacted_offsets() -> None:
