@@ -89,6 +89,11 @@ QUICK_PASS_BYTES = 32 << 20
 QUICK_BUFFER_BYTES = 16 << 20
 """The quick lane's key map, for 490,000 keys. Only the long lane has log.cleaner.dedupe.buffer.size."""
 
+OVERDUE_SECONDS = 600.0
+"""A topic that has waited so long for the long lane goes first. Otherwise two topics that are always dirtier
+or urgent could take all the turns.
+"""
+
 CHECKPOINT_SECONDS = 5.0
 """How often a pass saves its progress between groups. Doing so after every small group would cost syncs."""
 
@@ -205,6 +210,8 @@ class Compactor:
         """By topic: the time until which other topics are compacted first. A topic waits as long as its last
         pass took.
         """
+        self._waiting_since: dict[UUID, float] = {}
+        """By topic: since when the long lane has preferred other topics."""
         self._files = files
         self._keys = keys
         self._claims = claims
@@ -348,7 +355,8 @@ class Compactor:
         self._gives_way_until = {topic: end for topic, end in self._gives_way_until.items() if end > now}
         expiry_ms = self._clock.expiry_ms()
         best: CleanableLog | None = None
-        best_rank: tuple[float, bool, float] | None = None
+        best_rank: tuple[float, float, bool, float] | None = None
+        waiting_since: dict[UUID, float] = {}
         present: set[CleanableLog] = set()
         async for log in iterate_with_pauses(self._logs()):
             present.add(log)
@@ -363,13 +371,19 @@ class Compactor:
             dirty_bytes = sum(each.size_bytes for each in view.segments if each.end_offset > first_dirty)
             self.backlog.note(log, dirty_bytes, first_dirty, None if plan is None else plan.end_offset, now)
             if plan is not None and self._may_take(lane, log, plan, now):
-                # Topics that have had no recent turn come first, then urgent plans, then the dirtiest.
-                rank = -self._gives_way_until.get(log.topic_id, now), plan.urgent, plan.dirty_ratio
+                since = waiting_since[log.topic_id] = self._waiting_since.get(log.topic_id, now)
+                overdue = max(0.0, now - since - OVERDUE_SECONDS) if lane is self._long else 0.0
+                # Topics without a recent turn come first, then overdue ones, urgent plans, and the dirtiest.
+                rank = -self._gives_way_until.get(log.topic_id, now), overdue, plan.urgent, plan.dirty_ratio
                 if best_rank is None or rank > best_rank:
                     best, best_rank = log, rank
             if len(view.producer_last_offsets) >= PRODUCERS_TO_PAUSE:
                 await asyncio.sleep(0)
         self._retain_partitions(present)
+        if lane is self._long:
+            self._waiting_since = waiting_since
+            if best is not None:
+                del waiting_since[best.topic_id]
         return None if best is None else self._claim_partition(best, expiry_ms)
 
     def _claim_partition(

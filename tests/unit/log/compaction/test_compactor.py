@@ -267,6 +267,26 @@ async def test_compactor_alternates_between_a_topic_with_many_dirty_partitions_a
     assert other.replaced
 
 
+async def test_topics_that_are_always_dirtier_do_not_starve_another(tmp_path: Path) -> None:
+    *busy, other = logs = [SegmentsOnDisk(tmp_path, number) for number in range(3)]
+    clock = ManualClock()
+
+    class Timed(InlineWorkers):
+        async def run(self, name: str, *args: Any) -> Any:
+            clock.ms += 100_000
+            return await super().run(name, *args)
+
+    other.write(b"a")
+    assert await clean_dirtiest(compactor(other, workers=InlineWorkers()))
+    other.write(b"a", b"a")
+    cleaner = compactor(*logs, workers=Timed(), clock=clock)
+    for _ in range(5):
+        for log in busy:
+            log.write(*[b"a"] * 50)
+        assert await clean_dirtiest(cleaner)
+    assert other.replaced
+
+
 async def test_compaction_pass_cleans_a_log_and_records_the_cleaned_offset(tmp_path: Path) -> None:
     log, workers = SegmentsOnDisk(tmp_path, 1), InlineWorkers()
     log.write(b"a", b"b")
