@@ -114,7 +114,7 @@ def test_each_source_of_identities_requests_a_recheck_of_the_sessions(s, run, mo
 def test_failed_sync_of_a_cleaner_reaches_the_data_directory(s, monkeypatch):
     failed, directory = [], s.storage.directory
     monkeypatch.setattr(type(directory.committer), "sync_failed", lambda _, path, _error: failed.append(path))
-    for pool in s.cleaners, s.quick_cleaners:
+    for pool in s.cleaners, s.compaction_workers:
         pool._sync_failed(f"{directory.path}/segment", OSError(errno.EIO, "failed"))
     assert len(failed) == 2
 
