@@ -388,6 +388,8 @@ async def test_each_additional_batch_in_a_produce_costs_few_calls_outside_the_lo
             node.outcome(frame)
         finally:
             sys.setprofile(None)
+        # Both compared requests must report to the memory pool, which is no cost of a batch.
+        node.wired.session.produce_account.step_bytes = 1
     above = tuple(f"/rivven/{layer}/" for layer in ("api", "cluster", "protocol", "records"))
     few, many = (sum(layer in name for name in files for layer in above) for files in calls[2:])
     assert many - few <= 20 * 4
