@@ -15,6 +15,7 @@ from typing import Any
 from rivven.api.client_metrics.client_subscription import ClientInstance
 from rivven.api.fast_paths import Prepared
 from rivven.api.fetch_quota import ThrottledFetch, Turns
+from rivven.api.memory_budget import Lease
 from rivven.api.produce_memory import ProduceAccount
 from rivven.identity.authenticator import NO_CREDENTIAL, Authenticated, Credential
 from rivven.identity.sasl import SaslExchange
@@ -131,6 +132,8 @@ class Session:
     """
     produce_account: ProduceAccount | None = None
     """The memory of this connection's Produce requests. The first one opens the account."""
+    frame_lease: Lease | None = None
+    """The lease of the frame that `Dispatch.serve` is given, if it has one. A Produce holds it too."""
     may_postpone_produce: bool = True
     """Whether the next Produce may be postponed for its user's quota. Only a connection's first may."""
     fetch_turns: Turns | None = None

@@ -363,7 +363,8 @@ class Dispatch:
         except LongRequest:
             # Until it is decoded, it counts as having as many batches as could fit.
             account = self._produce_account(session)
-            account.unclaimed = Charge(account, len(frame) + len(frame) // HEADER_BYTES * BATCH_BYTES)
+            size = len(frame) + len(frame) // HEADER_BYTES * BATCH_BYTES
+            account.unclaimed = Charge(account, size, session.frame_lease)
             return partial(self._answer_long_produce, session, frame, mute)
         assert isinstance(call, KafkaRequest)
         if call.refused is not None:
@@ -382,7 +383,7 @@ class Dispatch:
                 mute(throttle_ms)
             produced(None if response is None else self.encode(call, response))
 
-        charge = call.context.charge = Charge(account, _produce_bytes(frame, call))
+        charge = call.context.charge = Charge(account, _produce_bytes(frame, call), session.frame_lease)
         try:
             if throttle_ms := self.start(call, partial(respond_or_fail, respond, failed)):
                 mute(throttle_ms)

@@ -21,14 +21,15 @@ fetches of 50 MiB converge to the budget plus their floors).
 class Lease:
     """The bytes of a memory budget that are reserved for one request or response.
 
-    Releasing them twice is harmless.
+    Releasing them twice is harmless, except after `add_holder`.
     """
 
-    __slots__ = ("_budget", "_shared", "_who", "granted")
+    __slots__ = ("_budget", "_holders", "_shared", "_who", "granted")
 
     def __init__(self, budget: MemoryBudget, who: Hashable, granted: int, shared: int) -> None:
         self._budget = budget
         self._who = who
+        self._holders = 1
         self.granted = granted
         self._shared = shared
         """The bytes charged to the shared budget. A guaranteed minimum is not charged to it."""
@@ -50,9 +51,15 @@ class Lease:
             self.granted, self._shared = used, min(used, shared)
             self._budget._adjust_usage(self._who, used - granted, self._shared - shared)
 
+    def add_holder(self) -> None:
+        """Keep the bytes until `release` has been called once more."""
+        self._holders += 1
+
     def release(self) -> None:
-        """Return all leased bytes to the budget."""
-        self.settle(0)
+        """Return all leased bytes to the budget, unless another holder is left."""
+        self._holders -= 1
+        if self._holders <= 0:
+            self.settle(0)
 
 
 class MemoryBudget:

@@ -254,7 +254,12 @@ class ProduceHandler:
     ) -> bool:
         """Arrange the append of a batch that must wait for something. Returns False if it need not wait."""
         partition, sent, header, opening = batch
-        append = partial(self._append, context, request.acks, wait, position, partition, sent)
+        reserved = 0
+        if opening is not None:
+            # Otherwise a pool full of compressed batches could be admitted before the first has grown.
+            reserved = self.handles.get(context, partition.topic_name).estimate_converted_bytes(header)
+            _charge_more(context, reserved)
+        append = partial(self._append, context, request.acks, wait, position, partition, sent, reserved)
         refuse = partial(self._refuse_deferred, context, partition.topic_name, wait, position)
         if request.transactional_id and header.is_transactional:
             return self._defer_transactional(context, request.transactional_id, batch, append, refuse)
@@ -358,12 +363,13 @@ class ProduceHandler:
         position: int,
         partition: Partition,
         sent: memoryview,
+        reserved_bytes: int,
         records: memoryview,
     ) -> None:
         """Append a batch that has waited. The handle is looked up again, as the topic may have changed."""
         batch = partition, records, parse_header(records), None
         if records is not sent:  # A conversion or a data rule has made a copy.
-            _charge_more(context, len(records))
+            _charge_more(context, len(records) - reserved_bytes)
         try:
             handle = self.handles.get(context, partition.topic_name)
             handle.append([(position, batch)], wait, acks, context.now_ms)

@@ -223,7 +223,8 @@ class RepeatedProduce:
         if quotas is not None:
             settle = quotas.charge(partial(_bytes_by_topic, split), perf_counter() - started, mute)
         if wait.outstanding or wait.unwritten:
-            wait.charge = Charge(self._account, len(frame) + REQUEST_BYTES + count * BATCH_BYTES)
+            size = len(frame) + REQUEST_BYTES + count * BATCH_BYTES
+            wait.charge = Charge(self._account, size, context.session.frame_lease)
             answer = partial(self._answer, number, appended, settle, produced)
             wait.then(partial(respond_or_fail, answer, failed, wait), self._handler.timers, self._timeout_ms)
         else:

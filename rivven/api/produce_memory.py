@@ -6,6 +6,9 @@ principal has used up its share, its next Produce does not start. No other kind 
 
 This pool is apart from the budget for arriving frames (`memory_budget`). Only the progress of started
 requests frees it, so frames that wait for it cannot deadlock. Everything here runs on the event loop.
+
+The last request of each principal may exceed the pool. So a charge also keeps a large frame's lease from that
+budget, which bounds these frames whatever their size and the number of principals.
 """
 
 from __future__ import annotations
@@ -14,6 +17,7 @@ import asyncio
 from collections.abc import Callable, Hashable
 from contextvars import Context
 
+from rivven.api.memory_budget import Lease
 from rivven.core.fair_share import Ledger, move_to_back
 
 POOL_BYTES_MAX = 64 << 20
@@ -30,6 +34,9 @@ BATCH_BYTES = 1024
 
 TASK_BYTES = 4096
 """The further objects of a batch that waits for a check or for its coordinator."""
+
+CONVERSION_GROWTH = 16
+"""A compressed batch is expected to grow by this factor in its topic's codec, until its size is known."""
 
 WAITER_BYTES = 512
 """What is left of a request that has timed out, and of each of its written batches, until their commit."""
@@ -54,6 +61,8 @@ class ProduceMemory:
         """While this is false, everybody has room, and callers can skip `has_room`."""
         self.filled = asyncio.Event()
         """Set whenever a producer must wait."""
+        self.leased_bytes = 0
+        """The charged bytes that the budget for arriving frames counts too."""
         self._shares = Ledger()
         self._waiting: dict[Hashable, dict[Callable[[], None], None]] = {}
         self._wake_due = False
@@ -61,6 +70,11 @@ class ProduceMemory:
     @property
     def used_bytes(self) -> int:
         return self._shares.used
+
+    @property
+    def unleased_bytes(self) -> int:
+        """The used bytes that no other budget counts. Accounts round down to whole steps."""
+        return max(0, self.used_bytes - self.leased_bytes)
 
     def has_room(self, who: Hashable) -> bool:
         """Whether this principal may start a Produce.
@@ -134,14 +148,19 @@ class ProduceAccount:
 class Charge:
     """The memory of one request. Its creator and each caller of `share` must release it once."""
 
-    __slots__ = ("_account", "_holders", "size")
+    __slots__ = ("_account", "_counted_bytes", "_holders", "_lease", "size")
 
-    def __init__(self, account: ProduceAccount, size: int) -> None:
+    def __init__(self, account: ProduceAccount, size: int, lease: Lease | None = None) -> None:
+        self.size = size
         if size > account.pool.charge_bytes_max:
             size = account.pool.charge_bytes_max
         self._account = account
         self._holders = 1
-        self.size = size
+        self._counted_bytes = size
+        if lease is not None:
+            lease.add_holder()
+            account.pool.leased_bytes += min(lease.granted, account.pool.charge_bytes_max)
+        self._lease = lease
         account.held_bytes += size
         if account.held_bytes >= account.step_bytes:
             account.report()
@@ -154,9 +173,9 @@ class Charge:
         if not self._holders:  # A batch can outlive a request that has failed unexpectedly.
             return
         account = self._account
-        size = min(size, account.pool.charge_bytes_max)
-        account.held_bytes += size - self.size
-        self.size = size
+        counted = min(size, account.pool.charge_bytes_max)
+        account.held_bytes += counted - self._counted_bytes
+        self.size, self._counted_bytes = size, counted
         account.report()
 
     def for_waiters(self, batches: int) -> Charge:
@@ -169,6 +188,9 @@ class Charge:
             return
         account = self._account
         was_reported = account.held_bytes >= account.step_bytes
-        account.held_bytes -= self.size
+        account.held_bytes -= self._counted_bytes
         if was_reported:
             account.report()
+        if self._lease is not None:
+            account.pool.leased_bytes -= min(self._lease.granted, account.pool.charge_bytes_max)
+            self._lease.release()

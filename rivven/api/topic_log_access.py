@@ -22,6 +22,7 @@ import msgspec
 
 from rivven.api.feature_hooks import TopicDataRules
 from rivven.api.name_authorization import Names
+from rivven.api.produce_memory import CONVERSION_GROWTH
 from rivven.api.producer_fair_shares import ProducerFairShares
 from rivven.api.request_context import RequestContext
 from rivven.api.sequence_gaps import SequenceGaps
@@ -410,6 +411,13 @@ class TopicHandle:
                 ) from None
             self._shared.gaps.refused(self.name, partition.index, header, error)
             raise
+
+    def estimate_converted_bytes(self, header: BatchHeader) -> int:
+        """The memory to reserve for a batch's copy in the topic's codec, or 0 if it needs no copy."""
+        if self.config is None or target_codec(header, self.config) is None:
+            return 0
+        growth = CONVERSION_GROWTH if header.codec else 1
+        return min(growth * header.size_bytes, self.config.max_message_bytes)
 
     async def _convert_batch(
         self, records: memoryview, rules: RecordRules, codec: int | None, max_bytes: int

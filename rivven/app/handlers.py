@@ -80,7 +80,7 @@ def serve_kafka(
     assert s.storage.directory is not None
     s.storage.directory.hot_memory.budget = responses
     s.metrics.watch_memory(
-        lambda: requests.used_bytes + produces.used_bytes,
+        lambda: requests.used_bytes + produces.unleased_bytes,
         lambda: responses.used_bytes,
         lambda: responses.cached_bytes,
     )

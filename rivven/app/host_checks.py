@@ -11,6 +11,7 @@ from pathlib import Path
 from rivven.api.produce_memory import pool_bytes
 from rivven.clock import Clock
 from rivven.config.models import Config
+from rivven.log.compaction.compactor import QUICK_BUFFER_BYTES
 from rivven.log.identity import READ_ONLY_HINT
 from rivven.workers.pool import CLIENT_PROCESSES_MAX
 
@@ -87,7 +88,8 @@ def memory_needed(config: Config) -> int:
     budgets = requests + pool_bytes(requests) + config.limits.response_memory_bytes
     key_map = config.broker["log.cleaner.dedupe.buffer.size"]
     assert isinstance(key_map, int)
-    workers = (CLEANERS + CLIENT_PROCESSES_MAX) * WORKER_MEMORY_BYTES + CLEANERS * key_map
+    key_maps = key_map + min(key_map, QUICK_BUFFER_BYTES)
+    workers = (CLEANERS + CLIENT_PROCESSES_MAX) * WORKER_MEMORY_BYTES + key_maps
     return OWN_MEMORY_BYTES + budgets + workers
 
 

@@ -65,7 +65,7 @@ from rivven.protocol.exceptions import ProtocolError
 from rivven.server.file_span_sender import ANSWER_BYTES_MIN, Loading, SpanSender
 from rivven.server.frame_memory import LEASED_FRAME_BYTES, FrameMemory
 from rivven.server.login_queue import LoginLine
-from rivven.server.mute import MuteTimer
+from rivven.server.mute import MuteTimer, peer_has_left
 from rivven.server.response_batching import FirstAnswer
 from rivven.server.socket_low_water import LowWater
 from rivven.server.stalled_transfers import (
@@ -452,13 +452,22 @@ class ClientConnection:
             self._response_progress = None
         if fault is None and self.state is _OPEN and self._memory.expecting:
             fault = self._request_stall_reason(now)
-        hung_up = self._input_ended or self._output_ended
-        if hung_up and not self._mute.active and now - self.last_activity > HUNG_UP_SECONDS:
+        if now - self.last_activity > HUNG_UP_SECONDS and not self._mute.active and self._has_hung_up():
             fault = f"the client has hung up, and its requests have stalled for {HUNG_UP_SECONDS:.0f} s"
         if fault is not None:
             subject = self.session.subject
             who = "not logged in" if subject is None else subject.principal.qualified
             self.abort(f"{fault} (client: {who})", level=logging.WARNING)
+
+    def _has_hung_up(self) -> bool:
+        """Whether the peer has left, even if the connection is not read because writes are stalled.
+
+        Producers reconnect after each timeout, so their old connections would take all slots in a long stall.
+        """
+        if self._input_ended or self._output_ended:
+            return True
+        behind_producers = self._memory.waiting and self._dispatch.produce_memory.may_be_full
+        return (behind_producers or self._waiting_producer is not None) and peer_has_left(self._descriptor)
 
     def _request_stall_reason(self, now: float) -> str | None:
         """Sample the arriving request. Returns the reason if it must lose its connection."""
@@ -786,6 +795,8 @@ class ClientConnection:
                 self._complete_request(frame.sequence, None)  # Its only effect would be its response.
                 return
         produced = partial(self._on_produce_response, frame.sequence, started)
+        leases = self._memory.held
+        self.session.frame_lease = leases.get(frame.sequence) if leases else None
         self._produces += 1  # It is counted first, because the answer may come before `serve` returns.
         try:
             pending = self._dispatch.serve(

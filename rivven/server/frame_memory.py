@@ -1,7 +1,7 @@
 """Reserves memory for one connection's large request frames, from the budgets that all connections share.
 
-A lease is taken when a frame's size is known and given back when its request was answered. It holds no bytes
-itself and does not decide when to read.
+A lease is taken when a frame's size is known and given back when its request was answered, unless a Produce
+still holds it (`api.produce_memory`). It holds no bytes itself and does not decide when to read.
 """
 
 from __future__ import annotations

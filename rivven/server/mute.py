@@ -53,14 +53,16 @@ class MuteTimer:
         self._timer = self._loop.call_at(min(self._until, self._loop.time() + WAIT_MAX_S), self._check, ended)
 
     def _check(self, ended: Callable[[], None]) -> None:
-        if self._loop.time() < self._until and not self._peer_has_left():
+        if self._loop.time() < self._until and not peer_has_left(self._descriptor):
             self._schedule_check(ended)
             return
         self._timer = None
         self.active = False
         ended()
 
-    def _peer_has_left(self) -> bool:
-        poll = select.poll()
-        poll.register(self._descriptor, _PEER_CLOSED)
-        return bool(poll.poll(0))
+
+def peer_has_left(descriptor: int) -> bool:
+    """Whether the peer has closed a socket that is not being read."""
+    poll = select.poll()
+    poll.register(descriptor, _PEER_CLOSED)
+    return bool(poll.poll(0))

@@ -43,16 +43,17 @@ def test_host_check_warns_when_all_broker_processes_together_exceed_the_memory_l
 ):
     listener = {"name": "a", "bind": "127.0.0.1:0", "protocol": "sasl_plaintext"}
     config = validate({"data_dir": str(tmp_path), "listeners": [listener], "insecure": True}, "test")
-    monkeypatch.setattr(host_checks, "memory_limit", lambda: 1376 << 20)  # The manual's figure.
+    monkeypatch.setattr(host_checks, "memory_limit", lambda: 1264 << 20)  # The manual's figure.
     host_checks.warn_about_host(config, 1 << 20, SystemClock(), processes)
     assert ("memory" in caplog.text) is warns
 
 
-def test_needed_memory_includes_the_key_maps_of_both_cleaners(tmp_path):
+@pytest.mark.parametrize(("buffer_mib", "needed_mib"), [(128, 1264), (28, 1164), (8, 1136)])
+def test_needed_memory_includes_the_key_maps_of_both_cleaners(tmp_path, buffer_mib, needed_mib):
     listener = {"name": "a", "bind": "127.0.0.1:0", "protocol": "sasl_plaintext"}
     settings = {"data_dir": str(tmp_path), "listeners": [listener], "insecure": True}
-    config = validate(settings | {"broker": {"log.cleaner.dedupe.buffer.size": 28 << 20}}, "test")
-    assert host_checks.memory_needed(config) == (1376 - 2 * 100) << 20
+    config = validate(settings | {"broker": {"log.cleaner.dedupe.buffer.size": buffer_mib << 20}}, "test")
+    assert host_checks.memory_needed(config) == needed_mib << 20
 
 
 def test_host_check_warns_of_a_key_store_on_the_data_volume(tmp_path):

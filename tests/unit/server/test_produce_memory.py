@@ -2,6 +2,8 @@
 
 import asyncio
 import errno
+import random
+import socket
 
 import pytest
 
@@ -9,6 +11,8 @@ from rivven.api.produce_memory import STEP_BYTES, Charge, ProduceAccount, Produc
 from rivven.errors import ErrorCode
 from rivven.protocol.api import ApiKey
 from rivven.protocol.connection import ProtocolCore
+from rivven.records.compression import GZIP
+from rivven.server.connection import HUNG_UP_SECONDS
 from rivven.types import ANONYMOUS
 from tests.unit.api.requests import produce as produce_request
 from tests.unit.cluster.data_plane import batch_of
@@ -40,6 +44,7 @@ async def assert_recovers(node, records):
         await node.plane.settle()
     assert node.partition.high_watermark == 1 + records
     assert node.account.held_bytes == node.pool.used_bytes == 0
+    assert node.wired.requests.used_bytes == node.pool.leased_bytes == 0
 
 
 @pytest.mark.parametrize(("configs", "acks"), [({}, -1), ({}, 0), (RELAXED, 1), (RELAXED, 0)])
@@ -99,6 +104,27 @@ async def test_timed_out_request_is_charged_only_while_its_batch_is_unwritten(st
     await assert_recovers(node, 1)
 
 
+@pytest.mark.parametrize("acks", [0, -1])
+async def test_frame_larger_than_the_pool_counts_once_and_in_full_until_it_is_written(start, acks):
+    node = await start({}, acks=acks)
+    frame = produce_frame(9, batch_of(bytes(2 * POOL_BYTES)), acks=acks)
+    await node.wired.send(frame)
+    while node.partition.log_end_offset == 1:
+        await node.wired.turn()
+    node.wired.connection.abort("")
+    assert node.wired.requests.used_bytes == len(frame) - 4
+    assert node.pool.unleased_bytes == 0
+    await assert_recovers(node, 1)
+
+
+async def test_batches_that_will_grow_are_charged_before_their_conversion(start):
+    node = await start({"compression.type": "uncompressed"}, acks=0)
+    value = random.Random(1).randbytes(7000) + bytes(QUEUED_BYTES)
+    await node.wired.send(produce_frame(9, batch_of(value, codec=GZIP), acks=0) * 8)
+    assert 1 < node.partition.log_end_offset <= 1 + 3
+    await assert_recovers(node, 8)
+
+
 async def test_converted_batch_leaves_no_charge(start):
     node = await start({"compression.type": "gzip"}, acks=0)
     node.send(produce_frame(9, batch_of(b"a"), acks=0) * 3)
@@ -130,6 +156,23 @@ async def test_only_produce_waits_and_a_closed_connection_leaves_the_line():
     assert not wired.produced
     await wired.end()
     assert not pool._waiting
+
+
+@pytest.mark.parametrize("size", [10, 140_000])
+async def test_waiting_connection_is_closed_only_if_its_client_has_left(size):
+    wired = Wired()
+    pool, connection = wired.dispatch.produce_memory, wired.connection
+    pool.add(ANONYMOUS, pool.total_bytes)
+    wired.requests.lease_exactly(wired.requests.total_bytes, [].append)
+    await wired.send(produce(1, size))
+    connection.check_progress(connection.last_activity + HUNG_UP_SECONDS + 1)
+    wired.peer.shutdown(socket.SHUT_WR)
+    await wired.turn()
+    connection.check_progress(connection.last_activity + 1)
+    assert not wired.is_closed
+    connection.check_progress(connection.last_activity + HUNG_UP_SECONDS + 1)
+    assert wired.is_closed
+    await wired.end()
 
 
 async def test_principal_at_its_share_leaves_room_and_its_producers_resume_in_order():
