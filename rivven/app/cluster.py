@@ -409,7 +409,7 @@ class Cluster:
         )
         if self._settings.isolated == "stop":
             reason = "this node is cut off from the cluster"
-            sessions.validators.append(lambda _subject, _credential: None if self.serving else reason)
+            sessions.node_problem = lambda: None if self.serving else reason
             membership.on_isolated.append(lambda: sessions.recheck_soon(reason))
         await membership.register(node)
 

@@ -82,6 +82,8 @@ class Sessions:
         self.validators: list[Validator] = []
         self.realm_validators: list[Validator] = [lambda _subject, _credential: "there is no such tenant"]
         """The validators for tenants' sessions, used instead of `validators`."""
+        self.node_problem: Callable[[], str | None] = lambda: None
+        """Why this node serves no session at all, neither the root's nor a tenant's; None while it serves."""
         self.began: Callable[[LiveSession], None] = _ignore
         """Called when a session got an identity, or a new one."""
         self.on_login: list[LoginObserver] = []
@@ -142,6 +144,10 @@ class Sessions:
         subject = session.subject
         if subject is None:
             return False
+        problem = self.node_problem()
+        if problem is not None:
+            session.end(problem)
+            return True
         distrusted = session.still_trusted()
         if distrusted is not None:
             session.end(f"the client certificate is refused: {distrusted}")
