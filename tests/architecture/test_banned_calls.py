@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import ast
 import fnmatch
+from collections.abc import Iterator
 from dataclasses import dataclass, field
 
 import pytest
@@ -270,6 +271,66 @@ def test_every_exemption_from_the_banned_calls_is_still_needed(rule: Rule) -> No
     for pattern, reason in rule.allowed.items():
         is_used = any(strict.broken_by(by_name()[name]) for name in fnmatch.filter(by_name(), pattern))
         assert is_used, f"nothing in {pattern} needs the exception any more: {reason}"
+
+
+def signatures(module: Module) -> Iterator[tuple[str, list[str]]]:
+    """The positional parameters of functions, constructors and methods, by the name that a call uses."""
+    for node in module.tree.body:
+        if isinstance(node, ast.FunctionDef | ast.AsyncFunctionDef):
+            yield node.name, [each.arg for each in node.args.args]
+        elif isinstance(node, ast.ClassDef):
+            yield node.name, [each.target.id for each in node.body if isinstance(each, ast.AnnAssign)]
+            for method in node.body:
+                if isinstance(method, ast.FunctionDef | ast.AsyncFunctionDef):
+                    name = f"{node.name}.{method.name}".removesuffix(".__init__")
+                    yield name, [each.arg for each in method.args.args[1:]]
+
+
+def entropy_arguments(module: Module, positions: dict[str, int]) -> Iterator[ast.expr]:
+    """What the module passes for a parameter `entropy`, or gives it as a default."""
+    imported = {name.rpartition(".")[2]: name for name in module.imports()}
+    for call in module.of(ast.Call):
+        match call.func:
+            case ast.Name(name):
+                attribute = ""
+            case ast.Attribute(ast.Name(name)):
+                attribute = f".{call.func.attr}"
+            case _:
+                continue
+        position = positions.get(imported.get(name, f"{module.name}.{name}") + attribute)
+        if position is not None:
+            yield from call.args[position : position + 1]
+    yield from (each.value for each in module.of(ast.keyword) if each.arg == "entropy")
+    for parameters in module.of(ast.arguments):
+        names = reversed(parameters.args + parameters.kwonlyargs)
+        defaults = reversed(parameters.defaults + parameters.kw_defaults)
+        for parameter, default in zip(names, defaults, strict=False):
+            if parameter.arg == "entropy" and default is not None:
+                yield default
+
+
+def test_every_entropy_argument_is_os_urandom_or_is_passed_on() -> None:
+    exempt = {
+        "rivven.testing.folder",  # It simulates a disk from a seed.
+        "rivven.identity.users_file_watcher",  # It derives stable salts from a random key.
+    }
+    positions = {
+        f"{module.name}.{name}": parameters.index("entropy")
+        for module in modules()
+        if "entropy" in module.text
+        for name, parameters in signatures(module)
+        if "entropy" in parameters
+    }
+    sources = {
+        f"{module.path}:{argument.lineno}": ast.unparse(argument)
+        for module in select("rivven", "rivven_cli").values()
+        if module.name not in exempt
+        for argument in entropy_arguments(module, positions)
+    }
+    assert list(sources.values()).count("os.urandom") > 20
+    assert not {
+        place: text for place, text in sources.items() if not text.endswith(("os.urandom", "entropy"))
+    }
 
 
 def test_source_code_rebinds_no_global_variable() -> None:

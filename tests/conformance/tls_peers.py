@@ -14,12 +14,17 @@ from tests.shipped.connection import Connection
 SECONDS_MAX = 5.0
 
 
-def served_by(port: int, name: str = "localhost", seconds: float = SECONDS_MAX) -> bytes:
-    """The certificate (DER) that is shown there, whoever may come in."""
+def served_by(
+    port: int,
+    name: str = "localhost",
+    seconds: float = SECONDS_MAX,
+    version: ssl.TLSVersion = ssl.TLSVersion.TLSv1_3,
+) -> bytes:
+    """The certificate (DER) that is shown there. With TLS 1.3, this needs no client certificate."""
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)  # The default context would load the system's CAs.
     context.check_hostname = False
     context.verify_mode = ssl.CERT_NONE
-    context.minimum_version = ssl.TLSVersion.TLSv1_3  # a client is done before the server has seen its own
+    context.minimum_version = context.maximum_version = version
     with (
         socket.create_connection(("127.0.0.1", port), seconds) as sock,
         context.wrap_socket(sock, server_hostname=name) as tls,

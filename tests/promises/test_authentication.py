@@ -22,6 +22,7 @@ from rivven.http.relay.relayed_requests import DataCall, KafkaCall
 from rivven.peers.certificates import node_name
 from rivven.protocol import messages as m
 from rivven.protocol.api import ApiKey
+from rivven.protocol.scram import client_first, parse_server_first
 from rivven.rights.authorizer import Subject
 from rivven.types import Operation, Principal, ResourceType
 from tests.conformance import bearer, delegation
@@ -260,6 +261,21 @@ def test_wrong_password_closes_the_connection(site, keep, mechanism, handshake):
     with pytest.raises(Refused if handshake else Closed):
         wrong.login(replace(site.broker.admin, password="wrong"), mechanism, handshake=handshake)
     assert wrong.is_closed()
+
+
+def test_nonces_salts_passwords_tokens_and_cookies_are_new_each_time(site, keep):
+    def new_values() -> dict[str, object]:
+        name = fresh()
+        values = {"password": site.web.post("/v1/users", {"name": name}).json["password"]}
+        for mechanism in SCRAM:
+            client, first = keep(Client(site.connection(), login=False)), client_first(name, "same")
+            client.call(ApiKey.SASL_HANDSHAKE, 1, m.SaslHandshakeRequest(mechanism=mechanism))
+            challenge = parse_server_first(client.token(first.message), first)
+            values |= {f"{mechanism} nonce": challenge.nonce, f"{mechanism} salt": challenge.salt}
+        visitor = Visitor(site.web)
+        return values | visitor.cookie | visitor.token | {"token": new_token(site.web)["kafka_password"]}
+
+    assert not new_values().items() & new_values().items()
 
 
 def test_console_needs_both_its_cookie_and_its_csrf_token_until_the_logout(site):
@@ -550,4 +566,6 @@ def test_renewed_server_certificate_is_served_on_every_listener_and_drops_no_cli
         leaf = site.root.issue()
         site.serve(leaf)
         site.broker.until(lambda leaf=leaf: all(served_by(port) == leaf.der for port in ports))
+        for name in SASL, "admin", "rest":  # A rustls listener serves TLS 1.2 with the other engine.
+            assert served_by(site.port(name), version=ssl.TLSVersion.TLSv1_2) == leaf.der, name
     assert bearer.works(admin)

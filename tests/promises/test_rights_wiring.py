@@ -12,30 +12,23 @@ from uuid import uuid4
 import pytest
 
 from rivven.api.permissions import Self_
-from rivven.app.broker import Broker
-from rivven.cluster.metadata.commands import CreateAcls, CreateTopic
-from rivven.cluster.metadata.data_rules import PutDataRules
-from rivven.cluster.metadata.tenants.realms import CreateNamespace, CreateTenant, Tenant
+from rivven.cluster.metadata.commands import CreateTopic
 from rivven.config.load import load
 from rivven.core.watched_files import check_all
 from rivven.features.data_rules.start import CONFIGURED_RULE
 from rivven.identity.authenticator import Authenticated
-from rivven.rights.authorizer import Action, Subject
-from rivven.rules.rule import DataRule, MaskField
+from rivven.rights.authorizer import Action
 from rivven.types import (
     ANONYMOUS,
     CLUSTER_NAME,
-    AclBinding,
     Operation,
-    PatternType,
-    Permission,
     Principal,
     ResourceType,
 )
+from tests.promises.in_process import HOST, PROD, RULES, populate, reads, start, stop, stored_name, subject
 from tests.shipped.broker import ShippedBroker
 from tests.unit.rights.cedar.policy_world import write
 
-READ, TOPIC, HOST, PROD = Operation.READ, ResourceType.TOPIC, "127.0.0.1", "acme/prod"
 ADMINISTER = Action(Operation.ALTER, ResourceType.CLUSTER, CLUSTER_NAME)
 POLICY_DIRS = {"": "root-policies", PROD: "tenant-policies"}
 POLICY = """
@@ -44,7 +37,6 @@ POLICY = """
     || context.mechanism == "PLAIN" || context.client_id == "other" || principal in Group::"other"
 };
 """
-RULES = tuple(DataRule(when, ("orders",), MaskField(when, ("card",))) for when in ("read", "write"))
 
 
 @pytest.fixture(scope="module")
@@ -76,33 +68,6 @@ def configure(directory):
     return load(shipped.config_path, {})
 
 
-def stored_name(s, realm):
-    return f"{s.realms.of(realm).prefix}orders" if realm else "orders"
-
-
-async def populate(s):
-    """Each realm gets `orders`, with masks. Bob may read it in both, Ann and Tom in one each."""
-    await s.metadata.submit(CreateTenant(Tenant("acme"), ()))
-    await s.metadata.submit(CreateNamespace(PROD))
-    for realm, metadata, reader in ("", s.metadata, "ann"), (PROD, s.realms.of(PROD).metadata, "tom"):
-        await s.metadata.submit(CreateTopic(stored_name(s, realm), uuid4(), 1))
-        await metadata.submit(PutDataRules(RULES, "User:admin", 0))
-        for user in "bob", reader:
-            acl = AclBinding(TOPIC, "*", PatternType.LITERAL, f"User:{user}", "*", READ, Permission.ALLOW)
-            await metadata.submit(CreateAcls((acl,)))
-
-
-async def start(config):
-    broker = Broker(config)
-    await broker.start()
-    return broker
-
-
-async def stop(broker):
-    assert await broker.drain(30)
-    await broker.close()
-
-
 @pytest.fixture(scope="module", params=["first start", "restarted"])
 def broker(tmp_path_factory, run, request):
     config = configure(tmp_path_factory.mktemp("rights"))
@@ -113,18 +78,6 @@ def broker(tmp_path_factory, run, request):
         broker = run(start(config))
     yield broker
     run(stop(broker))
-
-
-def subject(user, realm=""):
-    return Subject(Principal("User", user, realm), HOST, "main", mechanism="SCRAM-SHA-256", tls=True)
-
-
-async def reads(broker, reader):
-    s, realm = broker.services, reader.principal.realm
-    if not realm:
-        return s.chain.decide(reader, Action(READ, TOPIC, "orders")).allowed
-    access = s.realms.of(realm).gate.access(Self_(""), reader, "test")
-    return access.allowed(READ, TOPIC, stored_name(s, realm))
 
 
 def test_isolation_trails_and_metering_of_tenants_start_without_a_request(broker):

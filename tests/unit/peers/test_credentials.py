@@ -17,6 +17,7 @@ from rivven.config.value_types import parse_address
 from rivven.core.credential_expiries import ExpiryList
 from rivven.core.start_failures import StartFailed
 from rivven.core.tasks import Tasks
+from rivven.core.watched_files import check_all
 from rivven.peers.certificates import node_key, node_name
 from rivven.peers.secret import Secret
 from rivven.telemetry import Metrics
@@ -89,6 +90,18 @@ async def test_no_peer_call_fails_in_any_step_of_a_cluster_secret_rotation(nodes
     with pytest.raises(Incompatible):
         await old.ask(1)
     assert len([event for event in two.events if event.resource == "peers:cluster.secret"]) == 3
+
+
+async def test_each_step_of_a_cluster_secret_rotation_and_of_its_rollback_applies(nodes: Nodes) -> None:
+    one = nodes.start(1)
+    await asyncio.sleep(0)  # Its watcher starts.
+    for step in (A, B), (B, A), (A, B), (A,), (A, B), (B, A), (B,):
+        one.configure(*step)
+        await check_all()
+        assert one.links.secret_ids == tuple(Secret(secret).id for secret in step)
+    assert await nodes.start(2, B).ask(1) == b"ping"
+    with pytest.raises(Incompatible):
+        await nodes.start(3, A).ask(1)
 
 
 async def test_peer_cannot_keep_a_connection_made_with_the_old_cluster_secret(
