@@ -57,7 +57,7 @@ quick:  ## lint, types, the nearest tests and one seed of each simulation for wh
 test:  ## the test suite without its long parts; ends with the tools that were missing
 	@$(PYTHON) tools/environment.py test $(VENV)
 	@test -d tests/conformance/__pycache__ || { for part in $(if $(TESTS),"$(TESTS)",tests/unit --ignore=tests/unit); \
-		do $(PYTEST) --collect-only $$part >/dev/null & done; wait; }
+		do $(PYTEST) --collect-only -m "$(MARKS)" $$part >/dev/null & done; wait; }
 	PYTHONHASHSEED=0 $(PYTEST) $(PARALLEL) $(TIMED) $(LIMITED) -m "$(MARKS)" $(TESTS)
 
 slow:  ## the tests that start many processes or run many seeds; CI runs them until its deadline

@@ -16,7 +16,7 @@ from rivven.api.client_metrics.client_subscription import ClientInstance
 from rivven.api.fast_paths import Prepared
 from rivven.api.fetch_quota import ThrottledFetch, Turns
 from rivven.api.memory_budget import Lease
-from rivven.api.produce_memory import ProduceAccount
+from rivven.api.produce_charges import ProduceAccount
 from rivven.identity.authenticator import NO_CREDENTIAL, Authenticated, Credential
 from rivven.identity.sasl import SaslExchange
 from rivven.identity.sessions import Refusal, Sessions

@@ -46,7 +46,8 @@ from rivven.api.fast_paths import (
 from rivven.api.memory_budget import Lease
 from rivven.api.name_authorization import Names
 from rivven.api.permissions import DENIED_CODES, Failure, Open, Permission, Reach, Require, Split
-from rivven.api.produce_memory import BATCH_BYTES, REQUEST_BYTES, Charge, ProduceAccount, ProduceMemory
+from rivven.api.produce_charges import Charge, ProduceAccount
+from rivven.api.produce_memory import BATCH_BYTES, REQUEST_BYTES, ProduceMemory
 from rivven.api.realm_security import LiveRealms
 from rivven.api.request_context import RequestContext
 from rivven.api.tenant_time_slices import Pacing

@@ -30,7 +30,8 @@ import msgspec
 from rivven.api.dispatch import respond_or_fail
 from rivven.api.fast_paths import HEAD_BYTES_MAX, Buffers
 from rivven.api.produce import TOPIC_IDS_SINCE, ProduceHandler, close_on_error
-from rivven.api.produce_memory import BATCH_BYTES, REQUEST_BYTES, Charge
+from rivven.api.produce_charges import Charge
+from rivven.api.produce_memory import BATCH_BYTES, REQUEST_BYTES
 from rivven.api.request_context import RequestContext
 from rivven.api.topic_log_access import HANDLES_MAX, CheckedBatches, TopicHandle
 from rivven.audit.request_context import CURRENT

@@ -8,7 +8,7 @@ from dataclasses import dataclass
 from rivven.api.connection_session import Session
 from rivven.api.memory_budget import Lease
 from rivven.api.name_authorization import Names
-from rivven.api.produce_memory import Charge
+from rivven.api.produce_charges import Charge
 from rivven.protocol.namespaces import Translation
 from rivven.rights.authorizer import Subject
 from rivven.rights.request_access import Access

@@ -22,7 +22,7 @@ object, so it is never raised.
 
 
 class MemoryCharge(Protocol):
-    """What a request's wait needs of an `api.produce_memory.Charge`."""
+    """What a request's wait needs of an `api.produce_charges.Charge`."""
 
     def for_waiters(self, batches: int) -> MemoryCharge: ...
 

@@ -118,6 +118,7 @@ PURE = (
     "rivven.api.memory_budget",
     "rivven.api.name_authorization",
     "rivven.api.permissions",
+    "rivven.api.produce_charges",
     "rivven.api.connection_session",
     "rivven.api.api_table",
     "rivven.audit.decision_counts",

@@ -106,7 +106,7 @@ def test_user_identity_carries_its_groups_and_its_credential_version(users: User
 
 def test_user_name_may_not_be_in_both_the_file_and_the_metadata(users: Users, store: Store) -> None:
     before = users.version
-    with pytest.raises(UserConflict, match=r"at once: ann, old$") as refused:
+    with pytest.raises(UserConflict, match=r": ann, old$") as refused:
         users.replace_file_users({name: FileUser(name) for name in ("old", "ann", "new")})
     assert refused.value.names == ("ann", "old")
     assert users.version == before

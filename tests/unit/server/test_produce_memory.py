@@ -7,7 +7,8 @@ import socket
 
 import pytest
 
-from rivven.api.produce_memory import STEP_BYTES, Charge, ProduceAccount, ProduceMemory
+from rivven.api.produce_charges import STEP_BYTES, Charge, ProduceAccount
+from rivven.api.produce_memory import ProduceMemory
 from rivven.errors import ErrorCode
 from rivven.protocol.api import ApiKey
 from rivven.protocol.connection import ProtocolCore

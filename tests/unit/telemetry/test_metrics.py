@@ -90,6 +90,7 @@ def test_values_reported_by_components_appear_under_their_metric_names() -> None
     metrics.remote_faults("denied", 2)
     metrics.watch_tiering(lambda: 7, lambda: 8, lambda: 9)
     metrics.watch_compaction({name: partial(float, value) for value, name in enumerate(COMPACTION_TOTALS)})
+    metrics.watch_uncompacted(lambda: 18.0)
     metrics.watch_memory(lambda: 1.0, lambda: 2.0, lambda: 3.0)
     metrics.watch_coordinators(ids=lambda: 1, open=lambda: 2, oldest=lambda: 3, id_bytes=lambda: 4)
     metrics.watch_coordinators(member_bytes=lambda: 5, offset_bytes=lambda: 6, offset_bytes_max=lambda: 7)
@@ -252,6 +253,7 @@ def test_values_reported_by_components_appear_under_their_metric_names() -> None
         "rivven_transactions_total": {("commit",): 1},
         "rivven_transaction_marker_retries_total": {(): 0},
         "rivven_log_bytes": {(): 5},
+        "rivven_uncompacted_bytes": {(): 18},
         "rivven_unreadable_batches": {(): 17},
         "rivven_erasure_orders_waiting": {(): 2},
         "rivven_erasure_orders_running": {(): 3},
