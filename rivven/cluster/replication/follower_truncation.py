@@ -8,7 +8,9 @@ from rivven.cluster.replicas import Replicas
 from rivven.cluster.replication import follower_state
 from rivven.cluster.replication.messages import Diverged, Restart
 from rivven.cluster.replication.replica import Replica
+from rivven.log.compaction import swap
 from rivven.log.epochs import LeaderEpochs
+from rivven.log.partition_log import PartitionLog
 from rivven.telemetry import Metrics
 
 _log = logging.getLogger("rivven.replication")
@@ -32,13 +34,21 @@ async def truncate(replicas: Replicas, replica: Replica, diverged: Diverged, met
         metrics.unclean_lost_records.value += committed - offset
         if offset >= log.log_start_offset and not log.config.compacted:
             offset = await log.replica_writer.end_before(offset)
-        if offset < log.log_start_offset or log.config.compacted:
+        if offset < log.log_start_offset or log.config.compacted or offset < _compacted_end(log):
             # Compaction may have removed older values in favour of the records that are lost.
             await replicas.renew(replica, 0, LeaderEpochs())
             metrics.replica_renewals.value += 1
             return
         replica.high_watermark = offset
     await log.replica_writer.truncate_to(offset)
+
+
+def _compacted_end(log: PartitionLog) -> int:
+    """The cleaner's checkpoint, which outlives a change of the topic's policy. Raises RivvenError."""
+    try:
+        return swap.load_first_dirty_offset(log.context.files, log.path)
+    except OSError as error:
+        raise log.context.refused(error, "the broker's disk refused the read") from error
 
 
 async def restart(replicas: Replicas, replica: Replica, order: Restart, metrics: Metrics) -> None:

@@ -21,6 +21,7 @@ from rivven.cluster.peer_interfaces import Call, Peer
 from rivven.cluster.replication import follower_reads, leader, messages
 from rivven.cluster.replication.replica import KEPT_BATCH_BYTES
 from rivven.errors import ErrorCode, NotLeaderOrFollower, RivvenError, UnknownTopicOrPartition
+from rivven.log.compaction.swap import store_first_dirty_offset
 from rivven.log.partition_notes import NO_SEGMENT, LostRange, PartitionNotes, save
 from rivven.log.reader import LogReader
 from rivven.log.retention import delete_records_before
@@ -478,6 +479,27 @@ async def test_unclean_election_can_truncate_into_an_offset_gap_of_a_formerly_co
     assert await world.read(world.copy(1)) == {0: A, 1: B, 2: C}
     assert "below the high watermark" not in world.caplog.text
     assert not world.up[1].metrics.replica_renewals.value
+
+
+@simulated
+async def test_unclean_election_below_the_cleaners_checkpoint_renews_a_formerly_compacted_replica(world):
+    topic_id = await world.topic((1, 2), cleanup_policy="compact", min_insync_replicas=1)
+    await world.produce(A)
+    await world.produce(B)
+    await world.stop(2)
+    await world.produce(A)
+    log = world.copy(1).log
+    await world.compact(log)
+    store_first_dirty_offset(log.context.files, log.path, 3)
+    policy = ConfigChange(name="cleanup.policy", operation=ConfigOperation.SET, value="delete")
+    world.decide(AlterTopicConfigs("t", (policy,)))
+    await world.stop(1)
+    await world.start(2)
+    assert world.decide(ElectLeaders(((topic_id, 0),), unclean=True)) == [None]
+    await world.produce(C)
+    await world.start(1)
+    await world.whole()
+    assert await world.read(world.copy(1)) == {0: A, 1: B, 2: C}
 
 
 @simulated
