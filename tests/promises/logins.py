@@ -105,7 +105,8 @@ class Site:
                 rounds=str(self._rounds),
                 subjects=str(self._subjects),
                 observed=OBSERVED,
-            )
+            ),
+            after_imports=True,
         )
 
     @contextmanager

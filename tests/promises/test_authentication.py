@@ -363,7 +363,7 @@ def test_user_whose_groups_the_password_provider_changes_loses_its_session(site,
     client = keep(site.client(Account("mover", PASSWORD), "PLAIN"))
     with site.provider_rounds(), site.expect_recheck("the password provider has changed a user"):
         (site.staff / "mover").write_text("")
-    assert client.is_closed()
+        assert client.is_closed()  # The rounds must go on: the logged line may be an earlier test's.
 
 
 def test_revoked_jwt_loses_its_session_and_tokens(site, issuer, keep):

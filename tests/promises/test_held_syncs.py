@@ -261,7 +261,7 @@ def test_leader_neither_acknowledges_nor_shows_a_record_until_its_follower_has_s
         tmp_path, 2, settings=SETTINGS | PATIENT, protocols=(PROTOCOL,), cluster={"session_timeout_secs": 60}
     )
     with closing(SyncGate()) as gate:
-        cluster.patch(2, gate.patch)
+        cluster[2].patch(gate.patch, after_imports=True)  # So few files need no syncfs.
         with cluster, cluster.client(1) as writer, cluster.client(1) as reader, web(cluster[1]) as http:
             topic = cluster.create_topic(2, replicas=[[1, 2], [1, 2]], min_insync_replicas="2")
             follower = Node(cluster[2], gate, writer, reader)

@@ -77,7 +77,8 @@ Relay.ask, _Read._decode = ask, decode
 def admins(tmp_path_factory):
     """Each may lift the masks of its own realm."""
     directory = tmp_path_factory.mktemp("masks")
-    with small_broker(directory).patch(PAUSES.format(directory=str(directory))).unharmed() as broker:
+    pauses = PAUSES.format(directory=str(directory))
+    with small_broker(directory).patch(pauses, after_imports=True).unharmed() as broker:
         accounts = [make_tenant(broker, name).account() for name in ("acme", "zeta")]
         with callers(broker, broker.admin, *accounts) as made:
             for admin in made.values():

@@ -30,7 +30,7 @@ from urllib.request import urlopen
 
 import yaml
 
-from tests.shipped.command import RIVVEN, Process, execute, is_stopped, spawn
+from tests.shipped.command import FORKABLE_NAME, RIVVEN, Process, execute, is_stopped, spawn
 from tests.shipped.connection import Account, Connection
 from tests.shipped.pki import Pki, make_pki
 from tests.shipped.ports import free_port
@@ -194,9 +194,12 @@ class ShippedBroker:
         self._config |= copy.deepcopy(keys)  # ports are put into it
         self._write_config()
 
-    def patch(self, code: str) -> ShippedBroker:
-        """Run this Python code in the broker's process before the command, to change a time of minutes."""
-        self.program = self.directory / "patched"
+    def patch(self, code: str, *, after_imports: bool = False) -> ShippedBroker:
+        """Run this Python code in the broker's process before the command, to change a time of minutes.
+
+        Code that also works `after_imports` lets the broker start from a fork, which is much faster.
+        """
+        self.program = self.directory / (FORKABLE_NAME if after_imports else "patched")
         self.program.write_text(
             f"#!{sys.executable}\n{code}\nfrom rivven_cli.entry import main\nraise SystemExit(main())"
         )

@@ -26,6 +26,8 @@ from rivven_client.client_thread import in_thread
 from tests.isolation import completed
 
 RIVVEN = Path(sys.executable).with_name("rivven")
+FORKABLE_NAME = "patched-after-imports"
+"""A script of this name may run in a process that has imported Rivven."""
 
 Command = Sequence[str | Path]
 Environment = Mapping[str, str] | None
@@ -88,7 +90,9 @@ class Launcher:
     def accepts(self, command: Command, env: Mapping[str, str]) -> bool:
         changed = (name for name, value in env.items() if self._environment.get(name) != value)
         usual = not any(name.startswith(_READ_AT_START) for name in changed)
-        return self.enabled and sys.platform == "linux" and Path(command[0]) == RIVVEN and usual
+        program = Path(command[0])
+        forkable = program == RIVVEN or program.name == FORKABLE_NAME
+        return self.enabled and sys.platform == "linux" and forkable and usual
 
     def fork(self, command: Command, streams: Sequence[IO[Any]], cwd: Path, env: Mapping[str, str]) -> Forked:
         request = json.dumps([command, cwd, dict(env)], default=os.fsdecode).encode()
