@@ -194,7 +194,7 @@ class LiveCredentials:
             self._watched.forget()  # A certificate may become valid without another change.
             if self._problems.get(key) != str(error):
                 self._problems[key] = str(error)
-                _log.error("%s; what was in force before stays", error)
+                _log.error("%s; the previous version stays in use", error)
                 self._trail.event(AuditEvent(LIFECYCLE, "reload", f"peers:{key}", FAILURE, reason=str(error)))
             return before
         self._problems.pop(key, None)

@@ -237,7 +237,7 @@ class TlsMaterial:
         for problem in problems:
             if problem in known:
                 continue
-            _log.error("%s; what was in force before stays", problem)
+            _log.error("%s; the previous version stays in use", problem)
             self._metrics.tls_reloaded(where, False)
             self._trail.event(AuditEvent(LIFECYCLE, "reload", f"tls:{where}", FAILURE, reason=problem))
         if known and not now:

@@ -84,7 +84,7 @@ async def test_broken_certificate_pair_is_logged_once_and_flagged_until_fixed(
     lines = [record.message for record in caplog.records if record.levelno == logging.ERROR]
     path = world.directory / "leaf.crt"
     assert lines == [
-        f"server.tls.cert_path: {path}: holds no PEM certificate; what was in force before stays"
+        f"server.tls.cert_path: {path}: holds no PEM certificate; the previous version stays in use"
     ]
     assert world.metric("rivven_tls_refused") == {("server.tls",): 1}
     assert world.metric("rivven_tls_reloads_total")[("server.tls", "failure")] == 1
