@@ -24,7 +24,8 @@ from tests.dev.runbook import blocks
 from tests.shipped.command import RIVVEN
 from tests.shipped.ports import free_port
 
-pytestmark = [pytest.mark.interop, pytest.mark.timeout(900)]  # The first run may install Helm.
+# The first run may install Helm.
+pytestmark = [pytest.mark.medium, pytest.mark.interop, pytest.mark.timeout(900)]
 
 CHART, SET = ROOT / "k8s/chart", "StatefulSet/rivven"
 NODES = "rivven-nodes.default.svc.cluster.local"
@@ -155,7 +156,6 @@ def verify(made, name):
     PolicyBuilder().store(Store([root])).build_server_verifier(name).verify(leaf, [])
 
 
-@pytest.mark.medium
 def test_helm_chart_gives_each_pod_its_id_and_addresses_and_only_the_first_may_bootstrap(tmp_path):
     made = render(replicaCount=3, listeners=NODE_PORT)
     for index, written in enumerate(configurations(made)):
@@ -172,7 +172,6 @@ def test_helm_chart_gives_each_pod_its_id_and_addresses_and_only_the_first_may_b
     Secret(base64.b64decode(secrets(made)["rivven-cluster"]["secret"]).decode())
 
 
-@pytest.mark.medium
 @pytest.mark.parametrize("replicas", [1, 3])
 def test_helm_chart_passes_the_region_on_without_enabling_cluster_mode(tmp_path, replicas):
     block = yaml.safe_load(blocks(ROOT / "docs/operate/regions.md", "Name the region")[0][1])
@@ -222,7 +221,6 @@ def ids(spec):
     return [spec["securityContext"].get(key) for key in ("runAsUser", "runAsGroup", "fsGroup")]
 
 
-@pytest.mark.medium
 @pytest.mark.parametrize(
     ("arguments", "value", "openshift"),
     [([OPENSHIFT], None, True), ([], True, True), ([], None, False), ([OPENSHIFT], False, False)],
@@ -243,7 +241,6 @@ def test_helm_chart_on_openshift_leaves_the_pod_user_unset_and_uses_openshift_dn
     assert reached == ([("openshift-dns", "UDP"), ("openshift-dns", "TCP")] if openshift else [])
 
 
-@pytest.mark.medium
 def test_helm_chart_upgrade_keeps_user_1000_for_pods_that_openshift_already_admitted(namespace):
     def upgraded(**values):
         options = ("--dry-run=server", "--disable-openapi-validation", "--take-ownership")
@@ -257,7 +254,6 @@ def test_helm_chart_upgrade_keeps_user_1000_for_pods_that_openshift_already_admi
     assert upgraded(openshift=True, podSecurityContext={"fsGroup": 2000}) == [None, None, 2000]
 
 
-@pytest.mark.medium
 def test_helm_chart_applies_common_kubernetes_values():
     spread = {"topologyKey": "row", "maxSkew": 2, "whenUnsatisfiable": "DoNotSchedule"}
     source = {"prefix": "AWS_", "secretRef": {"name": "aws"}}
@@ -363,7 +359,6 @@ def test_helm_chart_has_no_port_for_records_by_default():
     assert [port["name"] for port in container(made)["ports"]] == ["kafka", "admin"]
 
 
-@pytest.mark.medium
 @pytest.mark.parametrize("servers", [[], [{"ipBlock": {"cidr": "192.0.2.53/32"}}]], ids=["any", "named"])
 @pytest.mark.slow_variants
 def test_helm_chart_lets_dns_queries_reach_any_host_unless_servers_are_named(servers):

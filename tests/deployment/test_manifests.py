@@ -15,7 +15,8 @@ from tests.architecture.source import ROOT
 from tests.deployment.programs import by_name, kustomize, program, required, run
 from tests.deployment.sites import Site
 
-pytestmark = [pytest.mark.interop, pytest.mark.timeout(900)]  # The first run may compile Go programs.
+# The first run may compile Go programs.
+pytestmark = [pytest.mark.medium, pytest.mark.interop, pytest.mark.timeout(900)]
 
 KUBERNETES = "1.33"
 CUSTOM = {"Certificate", "Issuer", "ServiceMonitor", "PrometheusRule"}
@@ -59,7 +60,6 @@ def test_kubernetes_custom_resources_pass_strict_decoding_by_their_upstream_go_t
                 run(checker, input=json.dumps(manifest | {"spec": {"secretname": "misspelt"}}))
 
 
-@pytest.mark.medium
 def test_broker_pod_runs_as_non_root_with_minimal_privileges(site):
     pod = site.stateful_set["template"]["spec"]
     assert pod["securityContext"]["runAsNonRoot"] and pod["securityContext"]["runAsUser"] == 1000
@@ -135,7 +135,6 @@ def test_default_helm_chart_equals_the_kustomize_base():
     assert template["spec"]["containers"][0]["image"] == f"rivven:{__version__}"
 
 
-@pytest.mark.medium
 def test_every_helm_chart_value_changes_the_rendered_manifests(tmp_path):
     values = {
         "image": {"repository": "own", "tag": "new"},
@@ -154,7 +153,6 @@ def test_every_helm_chart_value_changes_the_rendered_manifests(tmp_path):
     assert config.admin_names == {"events", "console"}
 
 
-@pytest.mark.medium
 def test_common_chart_values_reach_the_pod_spec():
     for_pod = {
         "imagePullSecrets": [{"name": "registry"}],

@@ -21,6 +21,8 @@ from tests.deployment.programs import program, required, run
 from tools.package_chart import package_chart
 from tools.require_engine import require_engine
 
+pytestmark = pytest.mark.medium
+
 WORKFLOW = ROOT / ".github/workflows/release.yml"
 TAGGED = {
     "REGISTRY": "registry.example",

@@ -12,6 +12,8 @@ import pytest
 
 from tests.skips import NO_COMPILER
 
+pytestmark = pytest.mark.medium
+
 ROOT = Path(__file__).parents[2]
 
 

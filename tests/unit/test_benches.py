@@ -55,6 +55,8 @@ from benches.scenarios import cloud, endurance, kafka, sustained
 from tests.architecture.wording import avoided
 from tools.site_links import anchors
 
+pytestmark = pytest.mark.medium
+
 PAGES = (results.README, results.RESULTS, results.SIZING)
 
 

@@ -11,6 +11,8 @@ from rivven_cli.setup import yaml_edit
 from rivven_cli.setup.yaml_edit import edit_yaml
 from tests.architecture.source import ROOT
 
+pytestmark = pytest.mark.medium
+
 RELEASED = (ROOT / "tests/golden/released/409de0c4-setup/node-2-of-3.yaml").read_text()
 
 SETTINGS = {

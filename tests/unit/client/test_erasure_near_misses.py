@@ -13,6 +13,8 @@ from rivven_client.erasure.near_misses import NearMissFinder, NearMissPosition, 
 from rivven_client.failures import WrongArgument
 from rivven_keys.keyring_file import keyring_at
 
+pytestmark = pytest.mark.medium
+
 ANN, UUID = "ann@example.com", "c0ffee00-89ab-cdef-0123-456789abcdef"
 PHONE = "+491701234567"
 LOOSEST = "--field id=ID --ignore-case --ignore-spelling --in-text"

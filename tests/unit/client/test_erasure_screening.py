@@ -17,6 +17,8 @@ from rivven_client.erasure.near_misses import NearMissFinder
 from rivven_client.erasure.spelling_variants import spellings_of
 from tests.seeds import seeds
 
+pytestmark = pytest.mark.medium
+
 SEEDS = seeds(48)
 
 NUMBERS = ["0", "17", "4711", "004711", "1200000", "875966769", "9007199254740993", "-4711", "47.11", "1e3"]

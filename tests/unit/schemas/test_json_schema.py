@@ -14,6 +14,8 @@ from rivven.schemas.json.documents import DRAFTS
 from rivven.schemas.json.format import decode, encode, incompatibilities, parse, shape
 from rivven.schemas.schema import InvalidSchema, InvalidValue, SchemaSource
 
+pytestmark = pytest.mark.medium
+
 
 def source(schema, references=()):
     return SchemaSource("JSON", json.dumps(schema), tuple((n, json.dumps(s)) for n, s in references))
@@ -55,7 +57,6 @@ def test_json_schema_with_a_backtracking_pattern_is_registered_and_checked(patte
 COSTLY = "^(?!b)(a|a(?=a))*$"
 
 
-@pytest.mark.medium
 @pytest.mark.parametrize(
     ("schema", "value"),
     [

@@ -18,6 +18,8 @@ from rivven.cluster.metadata.topics import Topics
 from rivven.errors import RivvenError
 from tests.unit.cluster.metadata.controller import Controller, finished
 
+pytestmark = pytest.mark.medium
+
 MIB = 1 << 20
 
 
