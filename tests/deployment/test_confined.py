@@ -15,6 +15,7 @@ from tests.cluster.processes import Machine
 from tests.conformance.client import now_ms
 from tests.conformance.prepared_command import program
 from tests.conformance.web import web_of
+from tests.console.visitor import Visitor
 from tests.deployment import confinement
 from tests.deployment.programs import required
 from tests.shipped.broker import ShippedBroker
@@ -76,6 +77,8 @@ def test_worker_processes_run_under_the_systemd_unit_restrictions(private_path, 
     with confined(private_path, unit, storage={"encryption": {"enabled": True}}).unharmed() as broker:
         assert "Seccomp:\t2" in Path(f"/proc/{broker.pid}/status").read_text()
         use_workers(broker)
+        # Compaction runs at the broker's priority, and the console's search in a worker with a lower one.
+        assert Visitor(web_of(broker)).found("table")
         tasks = Path(f"/proc/{broker.pid}/task").glob("*/children")
         workers = [int(pid) for children in tasks for pid in children.read_text().split()]
         own = os.getpriority(os.PRIO_PROCESS, broker.pid)
