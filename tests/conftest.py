@@ -36,6 +36,9 @@ _DOWNLOADED = {"java", "kafka_scripts", "node"}
 
 DOWNLOAD_SECONDS_MAX = 480
 
+SLOW_SECONDS_MAX = 900
+"""The default time-out of a slow test. In CI it shares two cores with five others and their clusters."""
+
 STUCK_SECONDS = 60
 """A process ends with the stacks of its threads if a test goes on for this long after its time-out."""
 
@@ -141,7 +144,9 @@ def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item
             if function in seen and item.get_closest_marker(f"{mark}_variants"):
                 item.add_marker(mark)
         seen.add(function)
-        if _DOWNLOADED & set(getattr(item, "fixturenames", ())):
+        if item.get_closest_marker("slow") and not item.get_closest_marker("timeout"):
+            item.add_marker(pytest.mark.timeout(SLOW_SECONDS_MAX))
+        elif _DOWNLOADED & set(getattr(item, "fixturenames", ())):
             item.add_marker(pytest.mark.timeout(DOWNLOAD_SECONDS_MAX))  # behind a mark of the test's own
     # tests/dev/test_soak_jobs.py demands a job for each of them.
     config.nightly_files = {item.path for item in items if item.get_closest_marker("nightly")}

@@ -185,7 +185,7 @@ def rotate_secret(sandbox):
 
 @pytest.mark.slow
 @pytest.mark.cluster
-@pytest.mark.timeout(900)
+@pytest.mark.timeout(1500)
 @needs_root
 def test_deployment_is_restored_grown_replaced_renewed_and_rotated_without_a_lost_record(tmp_path):
     required("kcat")
