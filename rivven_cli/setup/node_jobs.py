@@ -4,11 +4,8 @@ from __future__ import annotations
 
 import itertools
 from collections.abc import Sequence
-from contextlib import suppress
 from pathlib import Path
 from typing import NamedTuple
-
-from cryptography import x509
 
 from rivven.config.cluster import JOIN_ADDRESSES_MAX
 from rivven.config.load import parse_yaml, validate
@@ -23,7 +20,8 @@ from rivven_cli.setup.backup_target import (
     is_same_place,
     refuse_folder_for_several,
 )
-from rivven_cli.setup.certificates import Issuer, covers_host
+from rivven_cli.setup.certificate_names import InheritedNames
+from rivven_cli.setup.certificates import Issuer
 from rivven_cli.setup.deployment import Deployment, Member
 from rivven_cli.setup.inheritance import NewNode, bind_for, describe_omissions, inherit_files
 from rivven_cli.setup.job import Backup, Job, Membership
@@ -248,23 +246,15 @@ def _new_folder(
     with translating_config_errors():
         where = f"the configuration of node {node.id}"
         validate(parse_yaml(files[CONFIG_NAME], where), where)
-    pair = options.issuer.issue(options.position(node.host), node.host, _shared_names(source))
+    names = InheritedNames(source, node.host, [member.host for member in deployment.members])
+    pair = options.issuer.issue(options.position(node.host), node.host, names.kept())
+    names.warn_of_missing(pair.certificate)
     files[CERTIFICATE_NAME], files[KEY_NAME] = pair.certificate.encode(), pair.key.encode()
     files[CLUSTER_ID_NAME] = f"{deployment.cluster_id}\n".encode()
     job = Job(
         node.host, node.id, deployment.cluster_id, is_new=True, membership=membership, backup=options.backup
     )
     return Folder(node.id, job, files)
-
-
-def _shared_names(source: Source) -> list[str]:
-    """The further names of the Admin API that the source's certificate has, such as a load balancer's."""
-    admin, tls = source.config.admin, source.config.server.tls
-    with suppress(ValueError):
-        if admin is not None and tls is not None:
-            certificate = x509.load_pem_x509_certificate(source.content_of(tls.cert_path) or b"")
-            return [name for name in admin.names if name != source.host and covers_host(certificate, name)]
-    return []
 
 
 def _warn_of_omissions(source: Source) -> None:

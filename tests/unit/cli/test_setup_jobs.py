@@ -142,6 +142,29 @@ def test_added_node_inherits_settings_and_named_files_but_no_key():
     assert servers() == [*HOSTS, "d.example.com"]
 
 
+@pytest.mark.usefixtures("three")
+@pytest.mark.parametrize(
+    ("job", "node", "host"),
+    [("--add d.example.com", 4, "d.example.com"), ("--replace 3", 3, HOSTS[2]), ("--replace 2", 2, HOSTS[1])],
+)
+def test_new_certificate_keeps_the_names_that_clients_use_and_warns_of_the_others(job, node, host):
+    shared = {"bootstrap.example.com", "192.0.2.80"}
+    of_the_source = {"broker-2.internal", "192.0.2.2", "*.example.org"}
+    options = " ".join(f"--san {name}" for name in (*HOSTS[:2], *shared, *of_the_source))
+    rivven(f"tls issue --dir rivven-setup/pki --cn wide {options}")
+    shutil.copy("rivven-setup/pki/wide.crt", "saved/tls/server.crt")
+    edit(
+        "\nlisteners:", "\nrest: {bind: '127.0.0.1:8082', names: [192.0.2.80, proxy.example.com]}\nlisteners:"
+    )
+
+    warnings = rivven(f"setup {job} --from saved").err
+    certificate = read_certificate(Path(f"rivven-setup/node-{node}/etc/tls/server.crt"))
+    names = {str(name.value) for name in pki.alternative_names(certificate)}
+    left_out = set() if node == 2 else of_the_source
+    assert names == {host, *shared, *of_the_source} - left_out
+    assert {name for name in shared | of_the_source if name in warnings} == left_out
+
+
 @pytest.mark.usefixtures("single")
 def test_repeated_growth_keeps_the_ids_and_the_secret_of_folders_that_may_be_installed(status):
     line = "setup --add b.example.com c.example.com --from saved"
