@@ -29,7 +29,7 @@ REASONS: Final = {
     "no_folder": "Mount the folder's volume, or prepare a new folder with `rivven remote init-folder`",
     "other_folder": "Mount the right volume; to change volumes, stop the broker and copy the whole folder",
     "folder_denied": "Give the folder and its files to the broker's user, and remove links from it",
-    "folder_read_only": "Mount the folder's volume for writing; under systemd, name it in ReadWritePaths=",
+    "folder_read_only": "Mount the folder's volume for writing; under systemd, update the unit, and use /mnt",
     "folder_full": "Enlarge the folder's volume, or keep fewer records; local segments stay until then",
     "conditions_ignored": "Nothing is uploaded to a server that ignores If-Match or If-None-Match",
     "conflict": "Another writer uses the prefix or folder",
@@ -65,12 +65,20 @@ OF_THE_WHOLE_BUCKET: Final = (
 partition that it hits, and its end only for the last.
 """
 
+UPLOADING: Final = "uploading"
+"""The subject that the uploads of all partitions, and of the backup's heartbeat, share."""
+
+
+def advice_for(reason: str) -> str:
+    """Returns the advice for a fault, as a clause in lower case."""
+    advice = REASONS[reason]
+    return advice[0].lower() + advice[1:]
+
 
 def remedy_for(error: Exception, otherwise: str) -> str:
     """Returns a command's hint for an error: the advice for a backup folder's fault, or else `otherwise`."""
     if isinstance(error, BucketError) and error.reason in _OF_A_FOLDER:
-        advice = REASONS[error.reason]
-        return advice[0].lower() + advice[1:]
+        return advice_for(error.reason)
     return otherwise
 
 
@@ -85,6 +93,10 @@ class BucketFaults:
         bucket."""
         self.by_folder: dict[str, set[str]] = {}
         """An index of the object keys that have a current fault: for each folder, the names in it."""
+        self.failing_uploads: set[str] = set()
+        """The folders whose last upload has failed. They keep the fault `UPLOADING` open: a heartbeat,
+        a probe or another partition's small piece may fit where their records do not.
+        """
 
     def report(self, subject: str, reason: str, message: str) -> None:
         """Records a fault, which raises the alert. A repeat of the same fault is not logged again."""
@@ -104,6 +116,8 @@ class BucketFaults:
 
     def clear(self, subject: str) -> None:
         """Clears the fault of an object, partition or bucket, because it works again or no longer exists."""
+        if subject == UPLOADING and self.failing_uploads:
+            return
         if (before := self.open.pop(subject, None)) is not None:
             folder, name = _split(subject)
             self.by_folder[folder].remove(name)
@@ -115,6 +129,7 @@ class BucketFaults:
 
     def clear_below(self, prefix: str) -> None:
         """Clears the faults of all objects and partitions whose keys start with `prefix`."""
+        self.failing_uploads.discard(prefix)
         for subject in [subject for subject in self.open if subject.startswith(prefix)]:
             self.clear(subject)
 

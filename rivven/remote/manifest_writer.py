@@ -227,6 +227,9 @@ class HeadWriter(Archive):
         except NoVerdict:
             self._schedule_deletion([self.key(span)])  # The upload may still be applied, even after a sweep.
             raise
+        finally:
+            if self.closed:  # The leadership has ended meanwhile, so nothing retries a failed upload.
+                self.store.faults.failing_uploads.discard(self.folder)
 
     async def _replace(self, start: int, end: int, new: Sequence[Piece], /, **changes: Any) -> None:
         """Replaces the manifest's uploaded pieces within the offsets `start..end` by `new`, in one write of

@@ -33,7 +33,7 @@ from msgspec import Struct
 from rivven.clock import Clock
 from rivven.remote.bucket import Body, Bucket, BucketError, Conflict, Denied, Missing, NoVerdict
 from rivven.remote.cache import ReadCache
-from rivven.remote.faults import BucketFaults
+from rivven.remote.faults import UPLOADING, BucketFaults
 from rivven.remote.manifest import HEAD_NAME, MANIFEST_BYTES_MAX, VERSION, Count
 from rivven.remote.write_pacing import WritePace
 
@@ -257,6 +257,8 @@ class RemoteStore:
             name for name, at in self._failed_at.items() if self.clock.monotonic() - at > STALE_SECONDS
         ]:
             del self._failed_at[stale]
+            if stale == UPLOADING:
+                self.faults.failing_uploads.clear()
             self.faults.clear(stale)
         self.faults.clear(action)
         self.faults.clear(key)
@@ -274,8 +276,14 @@ class RemoteStore:
     async def put(self, key: str, parts: Sequence[Body]) -> None:
         """Writes an object unconditionally: one whose key is used only once, or the backup's heartbeat."""
         await self._permit(BucketChange.HEARTBEAT if key.startswith(BACKUP_FOLDER) else BucketChange.PIECE)
-        with self.reporting_faults("uploading"):
-            await self.pace.write([key], partial(self.bucket.put, key, parts))
+        folder = key[: key.rfind("/") + 1]
+        with self.reporting_faults(UPLOADING):
+            try:
+                await self.pace.write([key], partial(self.bucket.put, key, parts))
+            except BucketError:
+                self.faults.failing_uploads.add(folder)
+                raise
+            self.faults.failing_uploads.discard(folder)
 
     async def delete(self, keys: Sequence[str]) -> None:
         self.check_writable()
