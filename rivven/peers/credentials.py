@@ -89,6 +89,8 @@ class LiveCredentials:
 
     def __init__(self, cluster: ClusterConfig, node_id: int, config_path: Path | None, clock: Clock) -> None:
         self._cluster = cluster
+        self.section_in_force = cluster
+        """The section `cluster` of the start, with the references to the secrets that are now in use."""
         self._tls = cluster.tls
         self._node_id = node_id
         # A pipe cannot be read a second time.
@@ -150,6 +152,9 @@ class LiveCredentials:
     async def _reload(self) -> None:
         self._cluster = await self._reread("cluster", self._read_section, self._cluster)
         accepted = await self._reread("cluster.secret", self._read_secrets, self.secrets)
+        if "cluster.secret" not in self._problems:
+            references = {"secret": self._cluster.secret, "accepted_secret": self._cluster.accepted_secret}
+            self.section_in_force = self.section_in_force.model_copy(update=references)
         given = await self._reread("cluster.tls", self._read_certificates, self._given)
         changes = {}
         if list(accepted) != list(self.secrets):

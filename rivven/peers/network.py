@@ -90,6 +90,10 @@ class PeerNetwork:
         self._listener = PeerListener(self._sockets, self._wrap, self._on_accepted, self._refusals)
         self._following = tasks.spawn(self._credentials.follow(), "follow the cluster secrets")
 
+    def config_in_force(self) -> Config:
+        """The configuration of the start, with the cluster secrets of the last accepted reload."""
+        return self._config.model_copy(update={"cluster": self._credentials.section_in_force})
+
     def report_expiries_to(self, expiries: ExpiryList) -> None:
         self._credentials.report_expiries_to(expiries)
 

@@ -186,3 +186,22 @@ def _is_free(port):
     except OSError:
         return False
     return True
+
+
+def test_restart_check_after_a_rotation_misses_only_the_secret_in_use(tmp_path):
+    with ShippedCluster(tmp_path, 1) as cluster:
+        node, new_path = cluster[1], tmp_path / "rotated-secret"
+        new_path.touch(0o600)
+        new_path.write_bytes(base64.b64encode(os.urandom(32)))
+        cluster.change(1, secret=f"file:{new_path}", accepted_secret=f"file:{cluster.secret_path}")
+        assert node.logs("cluster.secret has changed")
+        cluster.change(1, accepted_secret=None)
+        node.until(lambda: node.logged().count("cluster.secret has changed") == 2)
+        cluster.secret_path.unlink()
+
+        node.change(logging={"levle": "debug"})
+        [problem] = checked(node, Exit.CLUSTER)[1]["problems"]
+        assert "levle" in problem["reason"] and not problem["may_lose"]
+        new_path.unlink()
+        [loss, _] = checked(node, Exit.CLUSTER)[1]["problems"]
+        assert new_path.name in loss["reason"] and loss["may_lose"]

@@ -48,8 +48,9 @@ async def rejoin_failures(s: Services, config: Config) -> list[StartFailed]:
 
 
 def credential_checks(s: Services) -> list[StartCheck]:
-    """Returns the checks of the key, secrets and certificates with which this node has joined. They block."""
-    checks: list[StartCheck] = [partial(PeerNetwork, s.config, None, s.clock)]
+    """Returns the checks of the key, secrets and certificates that this node uses now. They block."""
+    assert s.cluster is not None
+    checks: list[StartCheck] = [partial(PeerNetwork, s.cluster.links.config_in_force(), None, s.clock)]
     if (own := s.metadata.image.nodes.by_id.get(s.config.node.id)) is not None:
         checks.append(partial(_check_node_key, s.config, own.fingerprint))
     return checks

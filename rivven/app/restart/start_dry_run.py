@@ -107,7 +107,7 @@ class NextStart:
         return failures
 
     async def losses(self) -> list[StartFailed]:
-        """Returns what is wrong with the data, certificates and secrets that this broker has started with.
+        """Returns what is wrong with the data, certificates and secrets that this broker uses now.
 
         No other configuration brings them back, and the broker's memory may have their last copy.
         """
