@@ -24,13 +24,20 @@ CERTIFICATE_UNUSABLE: Final = FindingCode(
     " advertises. Or no CA of a bundle is valid. New connections that need it fail.",
     "replace the file; a running node loads it without a restart",
 )
+KEY_AWAITS_DELETION: Final = FindingCode(
+    "KEY_AWAITS_DELETION",
+    Severity.ERROR,
+    "expiry",
+    "The key provider will delete a key that records still need.",
+    "cancel its deletion at the provider, and enable it again",
+)
 EXPIRY_DUE: Final = FindingCode(
     "EXPIRY_DUE",
     Severity.WARNING,
     "expiry",
     "A certificate, CA, CRL or token is in the last eighth of its lifetime, with at most 30 days left, or has"
-    " expired. Or a key that is in use awaits deletion.",
-    "replace it, or cancel the deletion",
+    " expired.",
+    "replace it",
 )
 EXPIRY_UNKNOWN: Final = FindingCode(
     "EXPIRY_UNKNOWN",
@@ -46,7 +53,7 @@ NEXT_EXPIRY: Final = FindingCode(
     "No certificate, CRL, token or key expires soon. The finding names the one that expires next.",
 )
 
-EXPIRY_CODES: Final = (CERTIFICATE_UNUSABLE, EXPIRY_DUE, EXPIRY_UNKNOWN, NEXT_EXPIRY)
+EXPIRY_CODES: Final = (CERTIFICATE_UNUSABLE, KEY_AWAITS_DELETION, EXPIRY_DUE, EXPIRY_UNKNOWN, NEXT_EXPIRY)
 
 PEER_CERTIFICATE_EXPIRED: Final = "the peer's certificate, or its authority, has expired"
 """Why a node cannot connect to another. Nodes of 0.7.0 use these words too."""
@@ -62,7 +69,7 @@ _KINDS: Final = {
     "authority": ("authority", "add the new CA certificate, and remove the old one once nothing needs it"),
     "crl": ("CRL", "have the CA sign a new CRL"),
     "vault_token": ("Vault token", "give the broker new credentials, such as a periodic token"),
-    "kek": ("key", "cancel its deletion at the provider, and enable it again"),
+    "kek": ("key", KEY_AWAITS_DELETION.remedy),
     "api_token": ("API token", "give the application a new token, and revoke this one"),
     "tenant_certificate": ("certificate of a tenant", "tell the tenant"),
     "tenant_token": ("API token of a tenant", "tell the tenant"),
@@ -114,12 +121,13 @@ def _unusable_finding(item: ExpiryInfo) -> Finding:
 
 def _due_findings(kind: str, items: list[ExpiryInfo]) -> Iterator[Finding]:
     what, remedy = _name_and_remedy(kind)
+    code = KEY_AWAITS_DELETION if kind == "kek" else EXPIRY_DUE
     for item in items[:_SHOWN]:
         text = _describe_end_and_effect(item)
-        yield EXPIRY_DUE.finding(text, subject=_describe_item(item), nodes=item["node_ids"], remedy=remedy)
+        yield code.finding(text, subject=_describe_item(item), nodes=item["node_ids"], remedy=remedy)
     if len(items) > _SHOWN:
         more = f"{len(items) - _SHOWN} more expire soon"
-        yield EXPIRY_DUE.finding(more, subject=what, remedy="see the console, or GET /v1/expiries")
+        yield code.finding(more, subject=what, remedy="see the console, or GET /v1/expiries")
 
 
 def _unknown_finding(node_id: int, reason: str) -> Finding:

@@ -1,15 +1,27 @@
-"""The health check of how long a node's syncs take, and whether its disk limits its speed."""
+"""The health checks of a node's disk: its free space, and whether its syncs limit the node's speed."""
 
 from __future__ import annotations
 
+import asyncio
 from collections.abc import AsyncIterator
 from typing import Final
 
 from rivven.app.health.context import CheckContext
 from rivven.core.health_check import health_check
 from rivven.telemetry.fsync_latency import CommitFigures, WalState
+from rivven_shared.cluster_findings.disks import DISK_FULL
 from rivven_shared.findings import Finding, FindingCode, Severity
 
+LOW_SPACE_MIB: Final = 512
+"""The alert RivvenDiskFull has the same threshold."""
+
+DISK_NEARLY_FULL: Final = FindingCode(
+    "DISK_NEARLY_FULL",
+    Severity.ERROR,
+    "disk",
+    f"Less than {LOW_SPACE_MIB} MiB of a node's disk is free, so the node will soon reject writes.",
+    DISK_FULL.remedy,
+)
 DISK_IS_LIMIT: Final = FindingCode(
     "DISK_IS_LIMIT",
     Severity.WARNING,
@@ -31,6 +43,19 @@ _WAL_REMEDIES: Final = {
     "off": "the write-ahead log is off, so each partition is synced: set log.wal.enable to true",
     "no_room": "the write-ahead log lacks space, so each partition is synced: free 512 MiB above the reserve",
 }
+
+
+@health_check(DISK_NEARLY_FULL, each_node=True)
+async def free_space(context: CheckContext) -> AsyncIterator[Finding]:
+    storage = context.services.storage
+    if storage.is_full() or context.admin.broker.sync_delay().hanging:
+        return  # The check of the cluster reports both.
+    try:
+        free_mib = int(await asyncio.to_thread(storage.free_bytes)) >> 20
+    except FileNotFoundError:
+        return  # The restart check reports a missing data directory.
+    if free_mib < LOW_SPACE_MIB:
+        yield DISK_NEARLY_FULL.finding(f"only {free_mib} MiB of the disk is free")
 
 
 @health_check(DISK_IS_LIMIT, DISK_KEEPS_UP, each_node=True)

@@ -21,6 +21,11 @@ class Registry:
         """Every metric, in the order defined."""
         return list(self._families.values())
 
+    def gauge_value(self, name: str, *labels: str) -> float | None:
+        """The value of one series of a gauge, or None if this node does not have that series."""
+        gauge = dict(self._families[name].children()).get(labels)
+        return gauge.value if isinstance(gauge, Gauge) else None
+
     def _counter(self, name: str, doc: str, labels: tuple[str, ...] = ()) -> MetricFamily[Counter]:
         family = MetricFamily(name, doc, "counter", Counter, labels)
         self._families[name] = family

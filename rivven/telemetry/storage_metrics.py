@@ -77,6 +77,7 @@ class StorageMetrics(Registry):
     def worker_start_failed(self) -> None:
         """Counts a worker process that could not be started."""
         self._worker_start_failures.value += 1
+        self.is_worker_start_failing = True
 
     def remote_faults(self, reason: str, count: int) -> None:
         """Set the number of current faults of the bucket that have this reason."""
@@ -285,6 +286,8 @@ class StorageMetrics(Registry):
         )
 
     def _define_compaction(self) -> None:
+        self.is_worker_start_failing = False
+        """True from a failed start of a worker process until the health check has started one."""
         self._worker_start_failures = self._counter(
             "rivven_worker_start_failures_total",
             "Worker processes that could not start; compaction and lookups by time need them.",

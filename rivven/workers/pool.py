@@ -136,6 +136,7 @@ class WorkerPool:
         ones time out and stop.
         """
         self._closed = False
+        self._trial = asyncio.Lock()
         self._threads: Worker | None = None
 
     @property
@@ -176,6 +177,16 @@ class WorkerPool:
         if self._threads is None:
             self._threads = threads.worker("opener", OPENER_THREADS)
         return await run_on_worker(threads, self._threads, function)
+
+    async def can_start_process(self) -> bool:
+        """Starts and ends one extra process, for one caller at a time."""
+        async with self._trial:
+            try:
+                process = await self._start_process()
+            except WorkerLost:
+                return False
+            await process.end()
+            return True
 
     async def close(self) -> None:
         """End every process; jobs under way or waiting fail with WorkerLost."""

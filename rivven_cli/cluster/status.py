@@ -21,6 +21,7 @@ from rivven_cli.unit_options import Time
 from rivven_client.admin import rest
 from rivven_client.failure_codes import FailureCode
 from rivven_client.failures import ClientFailed, FailureKind
+from rivven_shared.cluster_findings.clocks import DELETION_HELD
 from rivven_shared.cluster_findings.disks import is_lagging, with_own_disk
 from rivven_shared.cluster_findings.judge import CLUSTER_CODES, INCOMPLETE, judge_cluster
 from rivven_shared.cluster_findings.partitions import format_count
@@ -279,7 +280,9 @@ def poll_status(
 
 
 def _reason_to_wait(found: ClusterInfo) -> str:
-    findings = sorted(judge_cluster(found), key=lambda each: not each.unhealthy)
+    # Paused retention is an error, but nothing waits for its end.
+    findings = [each for each in judge_cluster(found) if each.code != DELETION_HELD.name]
+    findings.sort(key=lambda each: not each.unhealthy)
     return findings[0].text if findings else INCOMPLETE
 
 

@@ -28,7 +28,7 @@ CLOCK_LEAPED: Final = FindingCode(
 )
 DELETION_HELD: Final = FindingCode(
     "DELETION_HELD",
-    Severity.WARNING,
+    Severity.ERROR,
     "cluster",
     "A node has paused time-based retention, because its clock has jumped or no majority agrees on the time.",
     "start missing nodes and set the clocks, or confirm that one node's clock is correct: rivven cluster"

@@ -52,6 +52,7 @@ def balancing_nodes(directory):
     "NODE_DOWN",
     "PARTITIONS_OFFLINE",
     "UNDER_REPLICATED",
+    "UNDER_MIN_ISR",
     "TOO_FEW_REPLICAS",
     "CLUSTER_SETTLING",
     "MOVES_STALLED",
@@ -65,6 +66,7 @@ def stopped_node(stage):
     rivven = Terminal(cluster[spare])
     # With one partition on each node, the balancer has no reason to move any.
     topic = cluster.create_topic(replicas=[[1], [2], [3]])
+    rivven("topic create strict --partitions 3 --replication-factor 3 --set min.insync.replicas=3")
     assert cluster[stopped].stop() == 0
     move(cluster, topic, spare - 1, [stopped])
 
@@ -85,6 +87,7 @@ def stopped_node(stage):
     assert topic not in str(seen)
 
     cluster.start(stopped)
+    rivven("topic delete strict --yes")
     rivven(f"topic delete {topic} --yes")
     rivven(WAIT)
     stage.see_gone(cluster)

@@ -1,4 +1,4 @@
-"""A source connector that leaves out a table. `tests/connect` has the runner that reports it."""
+"""A source connector that is down, or leaves out a table. `tests/connect` has the runner that reports it."""
 
 from tests.health.stage import proves
 from tests.health.tenancy import broker_with_tenant, found_for
@@ -16,5 +16,20 @@ def source_with_a_stopped_table(stage):
         assert finding.subject == "shop" and not finding.unhealthy
         assert not found_for(broker, tenant.account(), "SOURCE_TABLES_STOPPED")
         admin.report_source("shop", report | {"stopped_tables": 0})
+        stage.see_gone(broker)
+        admin.forget_source("shop")
+
+
+@proves("SOURCE_DOWN")
+def source_that_has_stopped(stage):
+    broker, tenant = stage.shared(broker_with_tenant)
+    with admin_of(broker) as admin:
+        admin.report_source("shop", {"runner": "r", "state": "stopped"})
+        [finding] = stage.see(broker)
+        assert finding.subject == "shop" and finding.unhealthy
+        assert not found_for(broker, tenant.account(), "SOURCE_DOWN")
+        admin.report_source(
+            "shop", {"runner": "r", "state": "ended"}
+        )  # An operator has shut the runner down.
         stage.see_gone(broker)
         admin.forget_source("shop")

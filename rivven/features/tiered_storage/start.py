@@ -24,6 +24,7 @@ class TieredStorageFeature:
         self._s = s
         self._remote: tuple[RemoteStore, Tiering] | None = None
         self._backup: BackupWriter | None = None
+        self._backup_started_at = 0.0
         self._rehearsal: Rehearsal | None = None
 
     @cached_property
@@ -54,6 +55,20 @@ class TieredStorageFeature:
             from rivven.features.tiered_storage.backup.runtime import start_backup
 
             self._backup = start_backup(self._s, *self._remote, self.secret)
+            self._backup_started_at = self._s.clock.monotonic()
+
+    def backup_delay_seconds(self) -> float:
+        """For how long this node has had something to back up, or to check for the first time.
+
+        Unlike the backup's age, it is small after a start, an election or a new topic.
+        """
+        if self._backup is None:
+            return 0.0
+        clock, check = self._s.clock, self._backup.check
+        seconds = self._backup.age_seconds()
+        if check is not None and (since_ms := check.result().unchecked_since_ms):
+            seconds = max(seconds, (clock.now_ms() - since_ms) / 1000)
+        return min(seconds, clock.monotonic() - self._backup_started_at)
 
     async def flush_backup(self) -> None:
         """Uploads the records that the backup lacks, for a bounded time."""

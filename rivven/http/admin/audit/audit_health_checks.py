@@ -1,5 +1,5 @@
-"""The health checks of audit trails: their size, users' shares of them, and the valid tokens that 0.4.0 wrote
-into them.
+"""The health checks of audit trails: their outputs, their size, users' shares of them, and the valid tokens
+that 0.4.0 wrote into them.
 """
 
 from __future__ import annotations
@@ -15,6 +15,13 @@ from rivven.http.admin.cluster.findings import AdminCheckContext
 from rivven.types import Operation
 from rivven_shared.findings import Finding, FindingCode, Severity
 
+AUDIT_OUTPUT_FAILING: Final = FindingCode(
+    "AUDIT_OUTPUT_FAILING",
+    Severity.ERROR,
+    "audit",
+    "A node cannot write to an output of the audit trail. If that output is required, changes are refused.",
+    "fix the output; the node's log has the reason",
+)
 AUDIT_FILLS_DISK: Final = FindingCode(
     "AUDIT_FILLS_DISK",
     Severity.WARNING,
@@ -63,6 +70,13 @@ _KINDS: Final = {
     ),
 }
 """What each kind of token is called, and its remedy."""
+
+
+@health_check(AUDIT_OUTPUT_FAILING, each_node=True)
+async def outputs(context: AdminCheckContext) -> AsyncIterator[Finding]:
+    for queue in context.admin.audit.trail.queues:
+        if queue.failure:
+            yield AUDIT_OUTPUT_FAILING.finding("it cannot be written", subject=f"audit output {queue.name}")
 
 
 @health_check(AUDIT_FILLS_DISK, each_node=True)
