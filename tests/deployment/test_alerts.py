@@ -10,8 +10,11 @@ import yaml
 
 from tests.architecture.source import ROOT
 from tests.deployment.programs import program, run
+from tests.health.stage import registered_codes
+from tools.pages.alerts import excluded_codes, findings_by_alert
 
-SPEC = yaml.safe_load((ROOT / "k8s/monitoring/alerts.yaml").read_text())["spec"]
+TEXT = (ROOT / "k8s/monitoring/alerts.yaml").read_text()
+SPEC = yaml.safe_load(TEXT)["spec"]
 RULES = {rule["alert"]: rule for rule in SPEC["groups"][0]["rules"]}
 
 # An alert, a metric, and its healthy and its alarming series: a start, and what each minute adds.
@@ -121,11 +124,95 @@ def test_each_prometheus_alert_fires_only_on_its_own_cause(tmp_path):
     cases.append(case(queue | {"rivven_jobs_due": "5+0"}))
     cases.append(case(queue | {"rivven_jobs_due": "20000-100"}))
     cases.append(case(queue | {"rivven_jobs_due": "15000+0"}, "ConsumerLagging"))
-    tests = [together(*cases), together(case({}, "Down"))]
+    check_rules(tmp_path, [together(*cases), together(case({}, "Down"))])
+
+
+def check_rules(tmp_path, tests):
     (tmp_path / "rules.json").write_text(json.dumps(SPEC))
     (tmp_path / "cases.json").write_text(json.dumps({"rule_files": ["rules.json"], "tests": tests}))
     run(program("promtool"), "check", "rules", tmp_path / "rules.json")
     run(program("promtool"), "test", "rules", tmp_path / "cases.json")
+
+
+def found(code):
+    return {f'rivven_findings{{code="{code}",severity="{registered_codes()[code].severity}"}}': 1}
+
+
+def incident(controller, other_node, *firing):
+    """A test for promtool with the constant series of two nodes. Each of `firing` must fire exactly once."""
+    given = [
+        {"series": labelled(name, f'job="rivven",instance="{node}",pod="{node}"'), "values": f"{value}+0x20"}
+        for node, series in (("a", {"up": 1} | controller), ("b", other_node))
+        for name, value in series.items()
+    ]
+    query = 'count by (alertname) (ALERTS{alertstate="firing"})'
+    expected = [{"labels": f'{{alertname="Rivven{name}"}}', "value": 1} for name in firing]
+    return {
+        "interval": "1m",
+        "input_series": given,
+        "promql_expr_test": [{"expr": query, "eval_time": "20m", "exp_samples": expected}],
+    }
+
+
+@pytest.mark.interop
+@pytest.mark.slow
+def test_one_cause_pages_once_and_still_pages_where_its_own_alert_misses_it(tmp_path):
+    stopped = found("NODE_DOWN") | found("UNDER_REPLICATED") | found("NODE_NOT_CHECKED")
+    stopped |= {"rivven_cluster_nodes": 3, "rivven_cluster_nodes_alive": 2}
+    stopped |= {"rivven_partitions_under_replicated": 5}
+    warnings = "NodeMissing", "PartitionsUnderReplicated"
+    old_backup = {"rivven_remote_backup_age_seconds": 99, "rivven_remote_backup_interval_seconds": 1}
+    incidents = [
+        incident(stopped, {"up": 0}, "Down", *warnings),
+        incident(stopped, {"up": 1, "rivven_cluster_leased": 0}, "NoQuorum", *warnings),
+        incident(stopped, {}, "HealthError", *warnings),  # Service discovery has dropped the node.
+        incident(found("NODE_DOWN"), {'up{namespace="other"}': 0}, "Down", "HealthError"),
+        incident(found("DISK_HANGS"), {"up": 0}, "Down", "HealthError"),
+        incident(found("DISK_FULL"), {"rivven_disk_free_bytes": 1000}, "DiskFull"),
+        incident(found("DISK_FULL"), {"rivven_disk_free_bytes": 1 << 30}, "HealthError"),  # A large reserve.
+        incident(found("DISK_NEARLY_FULL") | {"rivven_disk_free_bytes": 400 << 20}, {}, "DiskFull"),
+        incident(found("JOBS_DEAD") | {'rivven_jobs_dead{group="mails"}': 2}, {}, "JobsDead"),
+        incident(found("JOBS_DEAD"), {}, "HealthWarning"),
+        incident(found("PARTITIONS_OFFLINE") | {"rivven_partitions_offline": 1}, {}, "PartitionsOffline"),
+        incident(
+            found("BACKUP_DAMAGED"), {'rivven_remote_faults{reason="backup_damaged"}': 1}, "RemoteFault"
+        ),
+        incident(found("BACKUP_NOT_CURRENT"), found("BACKUP_OVERDUE") | old_backup, "BackupIsOld"),
+        incident(found("CLOCKS_APART"), {"rivven_clock_skew_seconds": 11}, "ClockWrong"),
+        incident(found("CLOCKS_APART"), {"rivven_clock_skew_seconds": 3}, "HealthWarning"),
+        incident(
+            found("RESTART_IN_DOUBT"), {'rivven_restart_verdict{verdict="unknown"}': 1}, "RestartUnchecked"
+        ),
+    ]
+    check_rules(tmp_path, incidents)
+
+
+WITHOUT_FINDING = {"RivvenHealthError": "It fires for the findings themselves."}
+"""The critical alerts that have no error finding of their own, each with the reason."""
+
+
+def test_each_critical_alert_has_an_error_finding_or_a_stated_reason():
+    critical = {name for name, rule in RULES.items() if rule["labels"]["severity"] == "critical"}
+    with_error = {
+        alert
+        for alert, codes in findings_by_alert(TEXT).items()
+        if any(registered_codes()[code].severity == "error" for code in codes)
+    }
+    assert critical - with_error == WITHOUT_FINDING.keys()
+
+
+def test_general_rules_leave_out_exactly_the_codes_with_an_alert_that_is_as_urgent():
+    general = {"error": RULES["RivvenHealthError"], "warning": RULES["RivvenHealthWarning"]}
+    covered = set()
+    for alert, codes in findings_by_alert(TEXT).items():
+        for code in codes:
+            own, replaced = RULES[alert], general[registered_codes()[code].severity]
+            assert own["labels"]["severity"] in ("critical", replaced["labels"]["severity"]), code
+            assert int(own["for"].removesuffix("m")) <= int(replaced["for"].removesuffix("m")), code
+            assert re.search(rf"\b{code}\b", replaced["expr"]), code
+            covered.add(code)
+    conditional = set(re.findall(r'unless \(rivven_findings\{code="(\w+)"', TEXT))
+    assert excluded_codes(TEXT) | conditional == covered
 
 
 def test_the_manual_explains_every_alert():

@@ -22,6 +22,8 @@ An alert fires once its condition has held for the time in the column *after*.
 |---|---|---|---|---|
 """
 
+_FINDINGS: Final = re.compile(r"- alert: (\w+)\n *# Findings:(.*)")
+_EXCLUDED: Final = re.compile(r'code!~"([\w|]+)"')
 _ADVICE: Final = re.compile(r"# What to do:(.*\n(?: *#.*\n)*)")
 
 
@@ -54,3 +56,13 @@ def _advice_by_alert(rules_file: str) -> dict[str, str]:
         words = [word for word in comment[1].split() if word != "#"]
         advice[name] = " ".join(words).replace("](docs/", "](../")
     return advice
+
+
+def findings_by_alert(rules_file: str) -> dict[str, list[str]]:
+    """Returns the codes in each rule's comment "Findings:", which have the same cause as its alert."""
+    return {alert: codes.split() for alert, codes in _FINDINGS.findall(rules_file)}
+
+
+def excluded_codes(rules_file: str) -> set[str]:
+    """Returns the codes for which the two general rules never fire."""
+    return {code for codes in _EXCLUDED.findall(rules_file) for code in codes.split("|")}

@@ -15,6 +15,7 @@ from rivven.app.health.discovery import all_checks
 from rivven.core.health_check import HealthCheck
 from rivven_shared.findings import FindingCode, Severity
 from rivven_shared.registry_findings import OWN_CODES
+from tools.pages.alerts import excluded_codes, findings_by_alert
 
 ROOT: Final = Path(__file__).resolve().parents[2]
 
@@ -45,25 +46,40 @@ A *regular* check runs for every request, and about every 30 seconds on a broker
 check *on request* is costly. It runs for `rivven doctor`, `rivven cluster status --thorough`, the console's
 button and `GET /v1/findings?thorough=true`, for one reader at a time.
 
-The column *alert* names the [alert](alerts.md) that the finding raises through the gauge. Many causes also
-have an alert of their own, on another metric.
+The column *alert* names the [alert](alerts.md) that the finding raises. Where a general alert follows
+"otherwise", it fires only while the condition of the cause's own alert does not hold.
 """
 
 _HEAD: Final = "| code | severity | meaning | remedy | who | runs | alert |\n|---|---|---|---|---|---|---|\n"
 
-_SELECTOR: Final = re.compile(r'rivven_findings\{(?:code|severity)="(\w+)"\}')
+_SELECTOR: Final = re.compile(r'rivven_findings\{(?:code|severity)="(\w+)"')
 
 
 def findings_page(rules_file: str) -> str:
     """docs/reference/findings.md. `rules_file` is the text of the alerts' rules."""
-    alerts = _alerts_by_label(rules_file)
     order = list(Severity)
     codes = sorted(all_codes(), key=lambda code: (code.area, order.index(code.severity), code.name))
+    alerts = _alerts_by_code(codes, rules_file)
     page = OPENING
     for area, of_area in groupby(codes, key=lambda code: code.area):
         rows = "".join(_row(code, alerts) for code in of_area)
         page += f"\n## {area}\n\n{_HEAD}{rows}"
     return page
+
+
+def _alerts_by_code(codes: Sequence[FindingCode], rules_file: str) -> dict[str, str]:
+    """Returns the cells of the column `alert`."""
+    by_label = _alerts_by_label(rules_file)
+    findings = findings_by_alert(rules_file)
+    excluded = excluded_codes(rules_file)
+    cells = {}
+    for code in codes:
+        parts = [" or ".join(f"`{alert}`" for alert, names in findings.items() if code.name in names)]
+        general = by_label.get(code.name) or by_label.get(code.severity.value)
+        if general and code.name not in excluded:
+            parts.append(f"`{general}`")
+        cells[code.name] = ", otherwise ".join(filter(None, parts))
+    return cells
 
 
 def _alerts_by_label(rules_file: str) -> dict[str, str]:
@@ -91,16 +107,15 @@ def _codes_of_the_command() -> Iterator[FindingCode]:
 
 def _row(code: FindingCode, alerts: Mapping[str, str]) -> str:
     checks = [check for check in all_checks() if code in check.codes]
-    alert = alerts.get(code.name) or alerts.get(code.severity.value)
+    alert = alerts[code.name]
     if checks:
         who, runs = _readers(checks), _runs(checks)
     elif code in OWN_CODES:
         who, runs = "every reader", "with all checks"
     else:
         who, runs = "the command's user", "in the command"
-        alert = None  # The broker's gauge does not count it.
-    cells = [f"`{code.name}`", _severity(code), code.meaning, _sentence(code.remedy), who, runs]
-    cells.append(f"`{alert}`" if alert else "")
+        alert = ""  # The broker's gauge does not count it.
+    cells = [f"`{code.name}`", _severity(code), code.meaning, _sentence(code.remedy), who, runs, alert]
     return "| " + " | ".join(cell.replace("|", r"\|") for cell in cells) + " |\n"
 
 
