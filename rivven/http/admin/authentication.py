@@ -129,7 +129,7 @@ class RequestAuthentication:
         `authorization` has the request's Authorization headers. A JWT is tried with the identity providers of
         each tenant in `realms`, where "" means the operator's.
 
-        Raises the 401 problem, the same for everything that can be wrong.
+        Raises the 401 problem, the same for everything that can be wrong, or 503 if it cannot be checked.
         """
         if not peer.tls:
             return self._authenticate_without_tls(authorization)
@@ -263,13 +263,16 @@ class RequestAuthentication:
     ) -> Step:
         if bearer is None:
             return Rejected("Bearer authentication is not enabled")
+        undecided = None
         for realm in ("",) if value.startswith(OWN_PREFIX) else realms:  # An API token has its own realm.
             verify = partial(bearer.verify, realm=realm) if realm else bearer.verify
             begun = verify(value, peer.host, self._clock.now_ms())
             step = await begun.outcome() if isinstance(begun, Deferred) else begun
             if isinstance(step, Authenticated):
-                break
-        return step
+                return step
+            if isinstance(step, Rejected) and step.unavailable:
+                undecided = step
+        return undecided or step
 
     def _verify_certificate(self, certificates: CertificateVerifier | None, peer: HttpPeer) -> Step:
         if certificates is None or peer.certificate is None:

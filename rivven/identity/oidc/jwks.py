@@ -16,6 +16,7 @@ from collections.abc import Awaitable, Callable, Sequence
 
 from rivven.clock import Clock
 from rivven.core.tasks import Tasks
+from rivven.errors import ErrorCode
 from rivven.identity.authenticator import Deferred, Rejected, Step
 from rivven.identity.oidc.jwk_set import JwkSet, NoMatchingKey, VerificationKey
 from rivven.identity.oidc.jwt_format import quote_untrusted
@@ -44,6 +45,16 @@ UNKNOWN_KID_SECONDS = 30.0
 _log = logging.getLogger("rivven.oidc")
 
 Fetch = Callable[[KeySource], Awaitable[JwkSet]]
+
+
+def _undecided(kid: str | None, cause: str) -> Rejected:
+    """The refusal of a token that may be valid. HTTP answers 503, because senders take a 401 as final."""
+    return Rejected(
+        f"kid: {quote_untrusted(kid)} is unknown, and {cause}",
+        code=ErrorCode.REQUEST_TIMED_OUT,
+        text="the token cannot be checked now; try again",
+        unavailable=True,
+    )
 
 
 class IssuerKeys:
@@ -82,22 +93,19 @@ class IssuerKeys:
             pause = min(REFETCH_SECONDS_MIN * 2**failures, RETRY_SECONDS_MAX)
             await asyncio.sleep(pause if failures else self.source.refresh_s)
 
-    def refusal(self, kid: str | None, host: str) -> str | None:
+    def refusal(self, kid: str | None, host: str) -> Rejected | None:
         """Why a login with the unknown key id `kid` is refused without waiting for the next key fetch. None
         if the login may wait.
         """
         if kid is not None and self._unknown.get(kid, 0.0) > self._clock.monotonic():
-            return f"kid: {quote_untrusted(kid)} was not a key of {self.source.issuer} a moment ago"
+            return Rejected(f"kid: {quote_untrusted(kid)} was not a key of {self.source.issuer} a moment ago")
         if self._waiting[host] >= WAITING_PER_HOST_MAX or self._waiting.total() >= WAITING_MAX:
-            return (
-                f"kid: {quote_untrusted(kid)} is unknown,"
-                f" and too many logins wait for keys of {self.source.issuer}"
-            )
+            return _undecided(kid, f"too many logins wait for keys of {self.source.issuer}")
         return None
 
-    async def wait(self, kid: str | None, host: str) -> None:
+    async def wait(self, kid: str | None, host: str) -> Rejected | None:
         """Wait until a fetch of the issuer's keys that began after this call has ended, or until the
-        timeout.
+        timeout. Returns the login's refusal if no keys have come.
         """
         self._waiting[host] += 1
         before = self._keys
@@ -108,13 +116,18 @@ class IssuerKeys:
                 if self._keys is before if kid is None else not self._has_key(kid):
                     await asyncio.shield(self._next_fetch())
         except TimeoutError:
-            return
+            return _undecided(kid, f"the keys of {self.source.issuer} have not come in time")
         finally:
             self._waiting[host] -= 1
             if not self._waiting[host]:
                 del self._waiting[host]
-        if kid is not None and not self.failures and not self._has_key(kid):
+        if kid is not None and self._has_key(kid):
+            return None
+        if self.failures:
+            return _undecided(kid, f"the keys of {self.source.issuer} cannot be fetched")
+        if kid is not None:
             self._remember_unknown(kid)
+        return None
 
     def _has_key(self, kid: str) -> bool:
         return any(key.kid == kid for key in self._keys.keys)
@@ -209,15 +222,15 @@ class Jwks:
         return found[0].find(kid, algorithm)
 
     def wait(
-        self, issuer: str, kid: str | None, host: str, resume: Callable[[int], Step]
+        self, issuer: str, kid: str | None, host: str, resume: Callable[[int, Rejected | None], Step]
     ) -> Deferred | Rejected:
         keys = self._issuers[issuer][0]
         refusal = keys.refusal(kid, host)
         if refusal is not None:
-            return Rejected(refusal)
+            return refusal
 
         async def outcome() -> Step:
-            await keys.wait(kid, host)
-            return resume(self._clock.now_ms())
+            failure = await keys.wait(kid, host)
+            return resume(self._clock.now_ms(), failure)
 
         return Deferred(outcome)

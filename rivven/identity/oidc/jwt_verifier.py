@@ -42,9 +42,12 @@ class SigningKeys(Protocol):
         ...
 
     def wait(
-        self, issuer: str, kid: str | None, host: str, resume: Callable[[int], Step]
+        self, issuer: str, kid: str | None, host: str, resume: Callable[[int, Rejected | None], Step]
     ) -> Deferred | Rejected:
-        """Wait for the issuer's next key fetch and call `resume(now_ms)`, or return why that is refused."""
+        """Wait for the issuer's next key fetch and call `resume`, or return why that is refused.
+
+        `resume` gets the time in ms, and the login's refusal if the keys could not be fetched.
+        """
         ...
 
 
@@ -112,7 +115,9 @@ class JwtVerifier:
         finish: Finish,
         client_id: str,
     ) -> Step | Deferred:
-        def resume(now_ms: int) -> Step:
+        def resume(now_ms: int, refusal: Rejected | None) -> Step:
+            if refusal is not None:
+                return finish(refusal)
             try:
                 step = self._verify_parsed(jwt, host, now_ms, finish, client_id, waited=True)
             except (ClaimRefused, NoMatchingKey) as error:

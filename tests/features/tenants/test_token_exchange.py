@@ -159,7 +159,8 @@ def test_broker_fetches_no_issuer_keys_from_a_private_address_by_default(tmp_pat
         assert not (broker.data / "token-signing.key").exists()
         make_tenant(broker, "acme", (), idp_issuers=[issuer_body(issuer)])
         answer = exchange(broker, issuer.token("bob"))
-        assert (answer.status_code, answer.text) == (401, exchange(broker, "wrong").text)
+        assert answer.status_code == 503 and "cannot be checked now" in answer.text
+        assert "address" not in answer.text
         broker.until(lambda: "no address that is public" in broker.logged())
         assert issuer.requests == []
         before = key_set(broker)

@@ -50,7 +50,7 @@ class KeysAtHand:
         return self.sets[issuer].choose(kid, algorithm)
 
     def wait(
-        self, issuer: str, kid: str | None, host: str, resume: Callable[[int], Step]
+        self, issuer: str, kid: str | None, host: str, resume: Callable[[int, Rejected | None], Step]
     ) -> Deferred | Rejected:
         self.waits.append((issuer, kid, host))
         if self.refusal is not None:
@@ -59,7 +59,7 @@ class KeysAtHand:
         async def outcome() -> Step:
             await asyncio.sleep(0)
             self.sets[issuer] = self.later or self.sets[issuer]
-            return resume(NOW + 1_000)
+            return resume(NOW + 1_000, None)
 
         return Deferred(outcome)
 

@@ -123,7 +123,11 @@ class World:
 
     def login(self, kid: str | None, host: str = HOST) -> asyncio.Task[Step] | Rejected:
         """A login that waits for a key: its outcome tells the time, in ms, at which it went on."""
-        found = self.jwks.wait(NAME, kid, host, lambda now_ms: Rejected(str(now_ms)))
+
+        def resume(now_ms: int, refusal: Rejected | None) -> Step:
+            return Rejected(str(now_ms), unavailable=refusal is not None and refusal.unavailable)
+
+        found = self.jwks.wait(NAME, kid, host, resume)
         if isinstance(found, Rejected):
             return found
         assert isinstance(found, Deferred)
@@ -289,6 +293,7 @@ async def test_login_waits_for_a_jwks_fetch_no_longer_than_its_timeout(world: Wo
     assert login.done()
     outcome = login.result()
     assert isinstance(outcome, Rejected)
+    assert outcome.unavailable
     assert int(outcome.reason) == int((started + WAIT_SECONDS_MAX) * 1000)
     world.provider.gate.set()
 
@@ -301,6 +306,7 @@ async def test_logins_waiting_for_jwks_are_bounded_per_address_and_in_total(worl
     await settle()
     refused = world.login("one-more")
     assert isinstance(refused, Rejected) and "too many logins wait" in refused.reason
+    assert refused.unavailable
     for number in range(WAITING_MAX - WAITING_PER_HOST_MAX):
         assert isinstance(world.login("new", f"10.0.1.{number}"), asyncio.Task)
     await settle()
