@@ -63,3 +63,4 @@ nav:
       - adr/0037-names-and-leavers.md
       - adr/0038-findings.md
       - adr/0039-compaction.md
+      - adr/0040-cursors-after-a-restore.md

@@ -36,6 +36,7 @@ from rivven.rights.quotas import (
     PRODUCE_BYTES,
     REQUEST_PERCENT,
     REQUESTS,
+    TOPIC_FETCH_BYTES,
     WAIT_MAX_S,
     Debt,
     Quotas,
@@ -224,6 +225,14 @@ class Throttling:
         self.take(self._buckets_on_answer(subject, sizes), sizes, busy_s)
         if (meter := self.meter_of(subject)) is not None:
             meter.answered(busy_s)
+
+    def refund_fetch(self, subject: Subject, topic: str, size: int) -> None:
+        """Gives the byte quotas back a part of what a Fetch of one topic has just been charged."""
+        for bucket in self._buckets_on_answer(subject, [topic], fetches=True):
+            if bucket.quota in (FETCH_BYTES, TOPIC_FETCH_BYTES):
+                bucket.use(-size, self._clock.monotonic())
+        if (meter := self.meter_of(subject)) is not None:
+            meter.refund_fetch(size)
 
     def charge_produced(self, context: RequestContext, usage: Usage, request: m.ProduceRequest) -> int:
         """Charge the bytes of a Produce before it is handled: its wait for the disk overlaps with those of

@@ -93,8 +93,7 @@ class HttpConnection:
         self.peer = HttpPeer(host, transport.tls)
         self.answering = False
         self.is_crowded: Callable[[HttpConnection], bool] = lambda _: False
-        """Whether slots are short, so that a client that can do without this connection must not keep it."""
-        self._is_optional = False
+        """Whether slots are short, so that this connection must not stay open and idle."""
         self._transport = transport
         self._closed = closed
         self._open = True
@@ -136,7 +135,6 @@ class HttpConnection:
             self._set_deadline(REQUEST_SECONDS_MAX)
             self._step_bytes = self._parses = 0
             self.answering, self._head_only = True, request.method == b"HEAD"
-            self._is_optional = (b"rivven-keep-alive", b"optional") in request.headers
             self._answered.clear()
             # In a task of its own, a request does not inherit the audit context of the one before it.
             answer = application(self._asgi_scope(request), self._receive, self._send)
@@ -254,7 +252,7 @@ class HttpConnection:
         if message["type"] == "http.response.start":
             status = HTTPStatus(message["status"])
             headers = [(b"date", formatdate(usegmt=True).encode()), *message.get("headers", ())]
-            is_last = self._stopping or (self._is_optional and self.is_crowded(self))
+            is_last = self._stopping or self.is_crowded(self)
             if is_last and _CLOSE not in headers:  # Otherwise the next request could cross the close.
                 headers.append(_CLOSE)
             head = h11.Response(status_code=status, headers=headers, reason=status.phrase)

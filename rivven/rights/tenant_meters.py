@@ -78,7 +78,7 @@ LOOP_BURST_S: Final = 0.000_5
 class SharedRate:
     """This node's share of one rate quota of a tenant or namespace, enforced with a token bucket."""
 
-    __slots__ = ("bucket", "name", "quota", "share", "used", "used_at", "waited_s")
+    __slots__ = ("bucket", "forgiven", "name", "quota", "share", "used", "used_at", "waited_s")
 
     def __init__(self, name: str, quota: float, share: float, now: float, burst: float | None = None) -> None:
         self.name = name
@@ -86,6 +86,7 @@ class SharedRate:
         self.share = share
         rate = quota * share
         self.bucket = TokenBucket(rate, rate * BURST_S if burst is None else burst, now)
+        self.forgiven = 0.0  # What `DEBT_S` has cut off the present debt.
         self.used = 0.0  # The usage since the last report.
         self.used_at = now
         self.waited_s = 0.0  # The throttle time since the last report.
@@ -113,11 +114,20 @@ class SharedRate:
             self.used = self.used + amount
             self.used_at = now
         if not (wait := bucket.use(amount, now)):
+            self.forgiven = 0.0
             return 0.0
         self.waited_s += wait
+        self.forgiven += max(0.0, -self.quota * DEBT_S - bucket.level)
         bucket.level = max(bucket.level, -self.quota * DEBT_S)
         # A small share grows after the next report, so wait longer only for debt against the whole quota.
         return max(min(wait, REPORT_S), min(-bucket.level / self.quota, WAIT_MAX_S))
+
+    def refund(self, amount: float, now: float) -> None:
+        """Give back a part of a charge. What was forgiven has never been paid, and is not given back."""
+        unpaid = min(amount, self.forgiven)
+        self.forgiven -= unpaid
+        self.used = max(0.0, self.used - amount)
+        self.bucket.use(unpaid - amount, now)
 
 
 class Flow:
@@ -185,6 +195,13 @@ class Meter:
                 flow.total += amount
                 flows.append(flow)
         return self.wait_ms(*flows)
+
+    def refund_fetch(self, size: int) -> None:
+        """Give fetched bytes back to the rate quotas. The counter keeps them, because it must never fall."""
+        now = self.meters.now()
+        self.settle(now)
+        for rate in self._rates_of(self.fetched, now):
+            rate.refund(size, now)
 
     def fetch_room(self) -> float:
         """Returns the most bytes that a Fetch response may have under the tenant's quotas. The longest

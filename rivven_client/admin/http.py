@@ -468,6 +468,7 @@ class AdminApi:
 
     def _encode_request(self, call: ApiCall) -> tuple[dict[str, str], bytes | None]:
         """Returns a request's headers and body."""
+        # Up to 0.8.0, a crowded broker closes only the connections that are marked as optional.
         headers = {"Accept": "application/json", "User-Agent": "rivven-cli", "Rivven-Keep-Alive": "optional"}
         headers |= self._precondition
         if call.quorum_required:

@@ -48,7 +48,7 @@ JUDGE_BY_THE_DATE = {
     "apply dates that clients, policies or operators have given; a mistake is undone with the clock": """
         api.share.partition_reader api.topic_log_access api.transaction_admin api.invalid_timestamps
         features.caches.index http.admin.messaging.transactions records.job_delays records.validation
-        rights.cedar.engine""",
+        features.rest.produce rights.cedar.engine""",
     "show an age or a period": """
         api.quorum background.usage_history features.tenants.usage.audit_events
         features.tiered_storage.backup.bucket_check

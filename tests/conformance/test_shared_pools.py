@@ -101,13 +101,15 @@ def test_one_user_cannot_take_all_connections_of_its_address(broker, admin, plai
 def test_one_user_cannot_take_all_admin_api_connections(broker, admin, greedy, held):
     web = web_of(broker).as_user(greedy.account)
     place, context = urlsplit(web.url), ssl.create_default_context(cafile=str(web.ca))
-    statuses = []
+    path, statuses = f"/rest/topics/{admin.create_topic()}/records", []
+    # Each request waits for its body, because a crowded port keeps no idle connection.
+    headers = {"Authorization": web.authorization, "Content-Length": "1", "Expect": "100-continue"}
     while 429 not in statuses:
         connection = http.client.HTTPSConnection(place.hostname, place.port, context=context, timeout=30)
         held.callback(connection.close)
-        connection.request("GET", "/v1/whoami", headers={"Authorization": web.authorization})
-        statuses.append(connection.getresponse().status)
-    assert statuses.count(200) == len(statuses) - 1 >= CONNECTIONS * 0.8
+        connection.request("POST", path, headers=headers)
+        statuses.append(int(connection.sock.recv(4096).split()[1]))
+    assert statuses.count(100) == len(statuses) - 1 >= CONNECTIONS * 0.8
     assert web_of(broker).get("/v1/users").status == 200
 
 

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import asyncio
 import re
-from collections.abc import Collection
+from collections.abc import Collection, Sequence
 from contextlib import ExitStack
 from functools import partial
 from urllib.parse import parse_qsl
@@ -28,6 +28,7 @@ from rivven.features.rest.errors import BAD_PAYLOAD, error_answer, refusal
 from rivven.features.rest.read_pools import ReadPools
 from rivven.features.rest.request import RestRequest
 from rivven.features.rest.routes import ROUTES, RestRoute
+from rivven.features.rest.run_history import Run
 from rivven.features.rest.topics import TopicFinder
 from rivven.http.admin.dispatch import AdminDispatch
 from rivven.http.admin.lazy_mount import REST_ROOT
@@ -55,6 +56,7 @@ def build_rest(
     dispatch: AdminDispatch,
     body_bytes: Ledger,
     reads: ReadPools,
+    runs: Sequence[Run],
     names: Collection[str],
     *,
     own_port: bool,
@@ -63,7 +65,8 @@ def build_rest(
     origins = frozenset(s.config.rest.allowed_origins if own_port else ())
     application: AsgiApplication = _refuse_as_off
     if own_port or s.config.serves_rest_with_admin:
-        application = RestApplication(s, dispatch, body_bytes, reads, "" if own_port else REST_ROOT, origins)
+        root = "" if own_port else REST_ROOT
+        application = RestApplication(s, dispatch, body_bytes, reads, runs, root, origins)
     checked = Hygiene(
         application,
         names,
@@ -88,6 +91,7 @@ class RestApplication:
         dispatch: AdminDispatch,
         body_bytes: Ledger,
         reads: ReadPools,
+        runs: Sequence[Run],
         root: str,
         origins: Collection[str],
     ) -> None:
@@ -96,6 +100,7 @@ class RestApplication:
         self._body_bytes = body_bytes
         self._topics = TopicFinder(s.metadata)
         self._reads = reads
+        self._runs = runs
         self._root = root
         self._origins = origins
         self._routes = [(_path_pattern(root, route), route) for route in ROUTES]
@@ -153,7 +158,7 @@ class RestApplication:
         try:
             body = b""
             if route.row.method == "POST":
-                if header(b"content-encoding"):
+                if any(coding.lower() != "identity" for coding in header(b"content-encoding")):
                     raise refusal(415, "request bodies must be sent without Content-Encoding")
                 counted.reserve(int("".join(header(b"content-length")[:1]) or 0))
                 body = await admitted.read()
@@ -168,6 +173,7 @@ class RestApplication:
                 admitted,
                 self._topics,
                 self._reads,
+                self._runs,
             )
             answer = await self._dispatch.perform(route.row, call)
         finally:

@@ -9,7 +9,7 @@ from collections.abc import Iterator, Sequence
 from functools import lru_cache
 from typing import Any, NamedTuple
 
-from rivven.errors import ErrorCode, RivvenError
+from rivven.errors import ErrorCode, InvalidRecord, RivvenError
 from rivven.features.rest.envelope import NO_HEADERS, Posted, read_envelope
 from rivven.records.batch import (
     HEADER_BYTES,
@@ -32,6 +32,12 @@ PLAIN = "plain"
 LOOP_BYTES, LOOP_ITEMS = 64 << 10, 500
 """Up to these bytes, and this many objects, arrays and escapes, a body takes about two milliseconds."""
 
+PLAUSIBLE_FROM_MS = 10**12
+"""September 2001. Below it lie Unix seconds, 0, and the dates of clocks that were never set.
+
+A later timestamp may be that of a late record, for which a sender must not lose its whole batch.
+"""
+
 Batch = tuple[int, list[int], bytes]
 """A partition, the positions in the request of some of its records, and those records as one batch."""
 
@@ -45,6 +51,8 @@ class Target(NamedTuple):
     now_ms: int
     bytes_max: int
     """The topic's `max.message.bytes`."""
+    kept_from_ms: int = 0
+    """The topic's retention deletes records with an earlier timestamp."""
 
     @property
     def fill_bytes(self) -> int:
@@ -70,6 +78,7 @@ def posted_batches(
     records: Sequence[Posted] = [(key, body, None, None, NO_HEADERS)]
     if embedded != PLAIN:
         records = read_envelope(body, embedded)
+        _check_timestamps(records, target)
     placed, has_keyless = _place(records, target)
     batches = []
     for partition, positions in placed.items():
@@ -89,6 +98,16 @@ def halve_batch(partition: int, positions: list[int], batch: bytes) -> list[Batc
         renumbered = [record._replace(offset=offset) for offset, record in enumerate(records[half])]
         halves.append((partition, positions[half], bytes(build_batch(renumbered))))
     return halves
+
+
+def _check_timestamps(records: Sequence[Posted], target: Target) -> None:
+    lowest = min(target.kept_from_ms, PLAUSIBLE_FROM_MS)
+    for position, (_, _, _, timestamp, _) in enumerate(records):
+        if timestamp is not None and timestamp < lowest:
+            raise InvalidRecord(
+                f"records[{position}].timestamp: {timestamp} is so old that the topic's retention would"
+                " delete the record at once; send milliseconds since 1970, or leave the field out"
+            )
 
 
 def _place(records: Sequence[Posted], target: Target) -> tuple[dict[int, list[int]], bool]:

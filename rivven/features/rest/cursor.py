@@ -22,9 +22,10 @@ Limit (Admin API): partitions of a topic whose records are read without `partiti
 
 NO_EPOCH = -1
 
-_FORMAT = 1
+_FORMAT, _FORMAT_WITH_RUN = 1, 2
 _ALL = -1
 _HEAD = struct.Struct(">B16siH")
+_RUN = struct.Struct(">q")
 _POSITION = struct.Struct(">qi")
 _CHECKSUM_BYTES = 4
 
@@ -47,6 +48,8 @@ class Cursor(NamedTuple):
     positions: Mapping[int, Position]
     turn: int = 0
     """The partition whose records come first in the next answer."""
+    run: int = 0
+    """The run of a single node in which the positions were valid (`run_history`), or 0."""
 
     def in_turn(self) -> list[int]:
         """Returns the partitions in the order in which they may fill the next answer."""
@@ -76,13 +79,18 @@ class Cursor(NamedTuple):
 
     def narrowed(self, partition: int) -> Cursor:
         """Returns the cursor for one of the partitions that this one reads."""
-        return Cursor(self.topic_id, partition, {partition: self.positions.get(partition, Position(0))})
+        position = self.positions.get(partition, Position(0))
+        return Cursor(self.topic_id, partition, {partition: position}, run=self.run)
 
 
 def encode_cursor(cursor: Cursor) -> str:
     """Returns text that needs no escaping in a URL or in JSON."""
     partition = _ALL if cursor.partition is None else cursor.partition
-    data = _HEAD.pack(_FORMAT, cursor.topic_id.bytes, partition, cursor.turn)
+    data = _HEAD.pack(
+        _FORMAT_WITH_RUN if cursor.run else _FORMAT, cursor.topic_id.bytes, partition, cursor.turn
+    )
+    if cursor.run:
+        data += _RUN.pack(cursor.run)
     data += b"".join(_POSITION.pack(*position) for _, position in sorted(cursor.positions.items()))
     return urlsafe_b64encode(data + crc32(data).to_bytes(_CHECKSUM_BYTES)).rstrip(b"=").decode()
 
@@ -92,8 +100,12 @@ def decode_cursor(text: str) -> Cursor:
     refusal = ValueError("it is incomplete, or no answer has given it")
     try:
         data = urlsafe_b64decode(text + "==")[:-_CHECKSUM_BYTES]
-        _, topic_id, partition, turn = _HEAD.unpack_from(data)
-        positions = [Position(*fields) for fields in _POSITION.iter_unpack(data[_HEAD.size :])]
+        version, topic_id, partition, turn = _HEAD.unpack_from(data)
+        data, run = data[_HEAD.size :], 0
+        if version == _FORMAT_WITH_RUN:
+            (run,) = _RUN.unpack_from(data)
+            data = data[_RUN.size :]
+        positions = [Position(*fields) for fields in _POSITION.iter_unpack(data)]
     except (ValueError, struct.error):
         raise refusal from None
     if not 1 <= len(positions) <= (PARTITIONS_MAX if partition == _ALL else 1):
@@ -101,7 +113,7 @@ def decode_cursor(text: str) -> Cursor:
     if partition < _ALL or any(offset < 0 or epoch < NO_EPOCH for offset, epoch in positions):
         raise refusal
     only = None if partition == _ALL else partition
-    cursor = Cursor(UUID(bytes=topic_id), only, dict(enumerate(positions, only or 0)), turn)
+    cursor = Cursor(UUID(bytes=topic_id), only, dict(enumerate(positions, only or 0)), turn, run)
     if encode_cursor(cursor) != text:  # This compares the format and the checksum too.
         raise refusal
     return cursor

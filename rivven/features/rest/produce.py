@@ -12,6 +12,7 @@ The leaders check everything again, and they alone decide. From there on, every 
 from __future__ import annotations
 
 import asyncio
+import re
 from collections.abc import Iterable
 
 from msgspec.structs import replace
@@ -44,6 +45,8 @@ ADMISSION_SECONDS = 1.0
 _UNANSWERED = Produced(error=RivvenError("", ErrorCode.BROKER_NOT_AVAILABLE), in_doubt=True)
 
 _FORMATS = {f"application/vnd.kafka.{name}.v2+json": name for name in ("json", "binary", "text")}
+_BATCH_TYPE = re.compile(r"application/vnd\.kafka\.\w+\.v2\+json")
+"""It also matches the formats that need a schema, and that no route takes."""
 
 
 async def post_batch(request: RestRequest) -> Answer:
@@ -60,6 +63,8 @@ async def post_batch(request: RestRequest) -> Answer:
 
 async def post_record(request: RestRequest) -> Answer:
     """Stores the body as the value of one record."""
+    if _BATCH_TYPE.fullmatch(request.content_type):
+        raise refusal(415, "this Content-Type is that of a batch; POST it to /topics/TOPIC, without /records")
     return await _store(request, PLAIN, request.query.get("key"))
 
 
@@ -114,12 +119,15 @@ def _target(request: RestRequest, topic: Topic, config: TopicConfig) -> Target:
     partitioner = request.query.get("partitioner", DEFAULT_PARTITIONER.encode()).decode("latin-1")
     if partitioner not in PARTITIONERS:
         raise refusal(BAD_PAYLOAD, f"query.partitioner: must be {' or '.join(PARTITIONERS)}")
+    now_ms = request.services.clock.now_ms()
+    expires = config.deletes and config.retention_ms >= 0 and not config.log_append_time
     return Target(
         partitions=topic.partitions,
         partitioner=partitioner,
         keyless_partition=request.topics.keyless_partition(topic),
-        now_ms=request.services.clock.now_ms(),
+        now_ms=now_ms,
         bytes_max=config.max_message_bytes,
+        kept_from_ms=now_ms - config.retention_ms if expires else 0,
     )
 
 

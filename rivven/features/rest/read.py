@@ -7,7 +7,8 @@ Why no record is skipped
 ------------------------
 Only `page` moves a position, and only over batches that a leader has sent. An empty or failed fetch moves
 nothing. An answer without records is refused while a partition has failed, so silence never passes for the
-end. A position that the log no longer has, or that now belongs to other records, gets 410.
+end. A position that the log no longer has, or that now belongs to other records, gets 410. Leader
+epochs show a truncation, and `run_history` shows a disk that was rolled back.
 
 Why nothing is delivered after a revocation
 -------------------------------------------
@@ -20,6 +21,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
+from collections import Counter
 from collections.abc import Mapping
 from contextlib import nullcontext, suppress
 
@@ -38,12 +40,14 @@ from rivven.features.rest.errors import (
     NO_SUCH_TOPIC,
     TOO_MANY,
     UNAVAILABLE,
+    error_answer,
     refusal,
 )
 from rivven.features.rest.page import PAGE_BYTES_MAX, NeedsWorker, Page, PartitionBatches, render_page
 from rivven.features.rest.read_query import ReadQuery, parse_read_query
 from rivven.features.rest.read_start import find_start
 from rivven.features.rest.request import RestRequest
+from rivven.features.rest.run_history import surviving_ends
 from rivven.http.admin.problem_details import Problem
 from rivven.http.relay.debts import InDebt
 from rivven.http.relay.fetch import Fetched, fetch
@@ -55,12 +59,21 @@ INLINE_BYTES = 16 << 10
 
 FETCH_BYTES_PER_RECORD = 4 << 10
 FETCH_BYTES_MIN = 64 << 10
-"""A small `limit` fetches less, because a quota counts the batches that the answer has no room for too."""
+"""A small `limit` fetches less, because the batches that the answer has no room for are read in vain."""
 
 AFTER_WAIT_SECONDS = 1.0
 """The time for another round if the longest wait ends in a passing fault."""
 
 _log = logging.getLogger("rivven.http")
+
+
+class _RecordsLost(Exception):
+    """Some positions are no longer valid. `cursor` has the others, and skips no record that still exists."""
+
+    def __init__(self, reasons: list[str], cursor: Cursor) -> None:
+        others = f" ({len(reasons)} partitions are affected)" if len(reasons) > 1 else ""
+        super().__init__(f"{reasons[0]}{others}; to accept the loss, continue with this answer's cursor")
+        self.cursor = cursor
 
 
 async def get_records(request: RestRequest) -> Answer:
@@ -71,6 +84,8 @@ async def get_records(request: RestRequest) -> Answer:
         await request.services.kafka_relay.require_quota(call, call.stored_topic(request.topic), fetches=True)
         with request.reads.waiting(call.subject.principal) if query.wait_s else nullcontext():
             records, cursor = await read.run()
+    except _RecordsLost as lost:
+        return error_answer(refusal(GONE, str(lost)), cursor=encode_cursor(lost.cursor))
     except InDebt as debt:
         raise refusal(TOO_MANY, debt.message, debt.headers) from None
     except CorruptMessage as error:
@@ -83,14 +98,16 @@ async def get_records(request: RestRequest) -> Answer:
 
 
 class _Read:
-    """One request. Its methods raise Problem or RivvenError."""
+    """One request. Its methods raise Problem, RivvenError or _RecordsLost."""
 
     def __init__(self, request: RestRequest, query: ReadQuery) -> None:
         self._request = request
         self._query = query
         self._call = request.call
+        self._stored = request.call.stored_topic(request.topic)
         self._services = request.services
         self._kafka = request.services.kafka_relay
+        self._run_number = request.runs[-1].number if request.runs else 0
         self._now = asyncio.get_running_loop().time
         self._wait_until = self._now() + query.wait_s
 
@@ -130,11 +147,27 @@ class _Read:
         masks = self._masks(topic)
         found = await self._fetch(topic, cursor, deadline)
         cursor = self._check_positions(cursor, found)
-        records, moved = await self._decode(cursor, found)
+        records, moved = page = await self._decode(cursor, found)
+        await self._refund_undelivered(found, page)
         await self._request.admission.admit_again()
         if self._masks(topic) != masks:
             return b"", cursor, found
         return records, cursor.moved({index: Position(*position) for index, *position in moved}), found
+
+    async def _refund_undelivered(self, found: Mapping[int, Fetched], page: Page) -> None:
+        """Leaders charge whole batches, and would charge again for those that the next read needs too.
+
+        The reader pays for its JSON at most. A page without records costs the batches that it has passed.
+        """
+        if self._services.kafka.active_throttling is None:
+            return
+        records, moved = page
+        opened = {index: len(found[index].batches) for index, _, _ in moved}
+        paid_part = min(1.0, len(records) / sum(opened.values())) if records else 1.0
+        by_leader = Counter[int]()
+        for index, each in found.items():
+            by_leader[each.leader] += len(each.batches) - round(opened.get(index, 0) * paid_part)
+        await self._kafka.refund_fetch(self._call, self._stored, by_leader)
 
     def current_topic(self) -> Topic:
         """Returns the topic, if this node knows it as the query does."""
@@ -146,9 +179,16 @@ class _Read:
         if cursor is not None and cursor.topic_id != topic.topic_id:
             raise refusal(GONE, "the cursor belongs to another topic, or to a deleted one of this name")
         highest = (self._query.partition or 0) if cursor is None else max(cursor.positions)
-        if highest >= topic.partitions:
+        if highest >= topic.partitions and not self._may_be_rolled_back():
             raise refusal(NO_SUCH_PARTITION, f"the topic has no partition {highest}")
         return topic
+
+    def _may_be_rolled_back(self) -> bool:
+        """Whether the query continues all partitions from an earlier run, which may have had more of them."""
+        cursor = self._query.cursor
+        if cursor is None or not self._request.runs:
+            return False
+        return cursor.partition is None and cursor.run != self._run_number
 
     async def _find_topic(self) -> Topic:
         """A reader gives up its cursor after a 404 or a 410, so neither may come from outdated metadata."""
@@ -164,13 +204,31 @@ class _Read:
             reason = f"query.partition: it is needed for a topic with more than {PARTITIONS_MAX} partitions"
             raise refusal(BAD_PAYLOAD, reason)
         if query.cursor is not None:
-            return query.cursor.widened(topic.partitions)
+            return self._in_this_run(query.cursor.widened(topic.partitions), topic)
         partitions = range(topic.partitions) if only is None else [only]
         if query.offset is not None:
             positions = dict.fromkeys(partitions, Position(query.offset))
         else:
             positions = await find_start(self._kafka, self._call, topic, partitions, query.timestamp)
-        return Cursor(topic.topic_id, only, positions)
+        return Cursor(topic.topic_id, only, positions, run=self._run_number)
+
+    def _in_this_run(self, cursor: Cursor, topic: Topic) -> Cursor:
+        """Returns the cursor for the current run, if all that it has passed has survived the starts since."""
+        if cursor.run == self._run_number:
+            return cursor
+        ends = surviving_ends(self._request.runs, cursor.run, topic.topic_id, cursor.positions)
+        positions, lost = dict(cursor.positions), []
+        for index, (offset, _) in cursor.positions.items():
+            if index >= topic.partitions:
+                lost.append(f"partition {index} no longer exists")
+                del positions[index]
+            elif offset > ends.get(index, offset):
+                lost.append(f"partition {index} was rolled back from offset {offset} to {ends[index]}")
+                positions[index] = Position(ends[index])
+        cursor = cursor._replace(positions=positions, run=self._run_number)
+        if lost:
+            raise _RecordsLost(lost, cursor)
+        return cursor
 
     def _masks(self, topic: Topic) -> tuple[DataRule, ...]:
         """Returns the masks that apply to the caller now. Refuses if the topic or its import is gone."""
@@ -204,22 +262,26 @@ class _Read:
         """Deals with the positions that a leader has rejected. Returns the cursor if no record is lost."""
         query = self._query
         wants_earliest = query.cursor is None and query.offset is None and query.timestamp == EARLIEST
+        lost = []
         for index, each in found.items():
             if not each.is_out_of_range:
                 continue
             offset = cursor.positions[index].offset
-            if offset < each.log_start and wants_earliest:  # Retention has come since the start was found.
+            if offset < each.log_start:
                 cursor = cursor.corrected(index, Position(each.log_start))
-            elif offset < each.log_start:
-                reason = f"offsets {offset} to {each.log_start - 1} of partition {index} are gone"
-                raise refusal(GONE, reason)
+                if not wants_earliest:  # Otherwise retention has come since the start was found.
+                    lost.append(f"offsets {offset} to {each.log_start - 1} of partition {index} are gone")
             elif offset <= each.diverged_at:
                 # The position was found in an epoch that has ended without a record.
                 cursor = cursor.corrected(index, Position(offset))
             elif query.offset is not None:
                 raise refusal(BAD_PAYLOAD, f"query.offset: it is beyond the end of partition {index}")
             else:
-                raise refusal(GONE, f"partition {index} has lost records before offset {offset}")
+                # If no epoch tells where the log was truncated, any of its records may be new.
+                cursor = cursor.corrected(index, Position(max(each.diverged_at, each.log_start)))
+                lost.append(f"partition {index} has lost records before offset {offset}")
+        if lost:
+            raise _RecordsLost(lost, cursor)
         return cursor
 
     async def _decode(self, cursor: Cursor, found: Mapping[int, Fetched]) -> Page:

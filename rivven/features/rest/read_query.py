@@ -10,7 +10,7 @@ from typing import NamedTuple, TypeVar
 
 from rivven.api.offsets import EARLIEST, LATEST
 from rivven.config.settings import INT_MAX
-from rivven.config.timestamps import parse_timestamp
+from rivven.config.timestamps import check_milliseconds, parse_timestamp
 from rivven.features.rest.cursor import Cursor, decode_cursor
 from rivven.features.rest.errors import BAD_PAYLOAD, refusal
 from rivven.records.record import INT64_MAX
@@ -89,6 +89,8 @@ def _timestamp(now_ms: int, text: str) -> int:
     special = {"earliest": EARLIEST, "latest": LATEST}
     if text in special:
         return special[text]
+    if re.fullmatch(r"[0-9]{1,30}", text):
+        check_milliseconds(int(text))  # Its advice is better than the general one.
     # This leaves out the names of time zones, which `parse_timestamp` would search for on the disk.
     if re.fullmatch(r"[0-9A-Za-z:.@+-]{1,64}", text):
         with suppress(ValueError):

@@ -2,11 +2,12 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
 
 from rivven.app.services import Services
 from rivven.features.rest.read_pools import ReadPools
+from rivven.features.rest.run_history import Run
 from rivven.features.rest.topics import TopicFinder
 from rivven.http.admin.reauthentication import AdmittedBody
 from rivven.http.admin.routes import AdminRequest
@@ -29,3 +30,5 @@ class RestRequest:
     """Checks the login and the right once more, for a handler that has waited."""
     topics: TopicFinder
     reads: ReadPools
+    runs: Sequence[Run]
+    """A single node's recent runs, which end with the current one. A node of a cluster has none."""

@@ -66,6 +66,9 @@ class Debts:
         if len(self._known) > DEBTS_MAX:
             self._known.popitem(last=False)
 
+    def forget(self, payer: Hashable) -> None:
+        self._known.pop(payer, None)
+
     def of(self, payer: Hashable) -> Debt | None:
         """Returns what is left of a payer's debt."""
         if not self._known or (entry := self._known.get(payer)) is None:

@@ -52,6 +52,8 @@ class Fetched(NamedTuple):
     diverged_at: int = -1
     """Where the log has been truncated below the offset, as the given leader epoch shows. The error is then
     OFFSET_OUT_OF_RANGE."""
+    leader: int = -1
+    """The node that has sent the batches."""
 
     @property
     def is_final(self) -> bool:
@@ -217,4 +219,4 @@ def _answer(entry: m.FetchResponse.PartitionData, node: int, *, is_local: bool) 
         return empty._replace(error=error, diverged_at=entry.diverging_epoch.end_offset)
     aborted = [(each.first_offset, each.producer_id) for each in entry.aborted_transactions or ()]
     assert not isinstance(entry.records, list)  # Only a response being encoded holds a list.
-    return empty._replace(batches=bytes(entry.records or b""), aborted=aborted)
+    return empty._replace(batches=bytes(entry.records or b""), aborted=aborted, leader=node)

@@ -25,7 +25,15 @@ from rivven.errors import ErrorCode, RivvenError, UnknownTopicOrPartition
 from rivven.http.admin.problem_details import Problem
 from rivven.http.admin.routes import AdminRequest
 from rivven.http.relay.debts import REFUSAL_SECONDS, REMEMBERED_SECONDS, Debts, InDebt
-from rivven.http.relay.relayed_requests import NOT_RELAYED, VERSIONS, DataCall, EndWait, FindDebt, KafkaCall
+from rivven.http.relay.relayed_requests import (
+    NOT_RELAYED,
+    VERSIONS,
+    DataCall,
+    EndWait,
+    FindDebt,
+    KafkaCall,
+    RefundFetch,
+)
 from rivven.protocol import codec
 from rivven.protocol import messages as m
 from rivven.protocol.api import ApiKey
@@ -153,6 +161,15 @@ class Kafka:
         if debt and not frame:
             raise InDebt(debt)
         return await _parse(key, frame)
+
+    async def refund_fetch(self, call: Caller, stored: str, sizes: Mapping[int, int]) -> None:
+        """Takes back the charge for so many fetched bytes at each node. A silent or older node keeps it."""
+
+        async def refund(node: int) -> None:
+            await self.questions.ask(node, RefundFetch(call.subject, stored, sizes[node]))
+            self._debts.forget(_payer(call.subject, stored, True))
+
+        await self.questions.gather(refund, [node for node, size in sizes.items() if size])
 
     async def _send_to_old_node(self, call: Caller, key: ApiKey, request: Any, node: int) -> Any:
         """Such a node refuses nothing, so its throttle time stands for the debt, whatever the client id."""

@@ -112,6 +112,17 @@ class ChargeRefusal(Question[None], tag="refused-write"):
     busy_s: float
 
 
+class RefundFetch(Question[None], tag="refund-fetch"):
+    """Gives a caller's quotas back the bytes of a fetch that its HTTP answer had no room for."""
+
+    known_from = "0.9.0"
+    seconds = 2.0
+
+    subject: Subject
+    topic: str
+    size: int
+
+
 class EndWait(Question[None], tag="end-wait"):
     """Ends a waiting fetch whose answer nobody wants any more."""
 
@@ -142,6 +153,7 @@ class RelayedRequests:
             DataCall.answered_by(self._answer_unless_in_debt),
             FindDebt.answered_by(self._debt),
             ChargeRefusal.answered_by(self._charge_refusal),
+            RefundFetch.answered_by(self._refund_fetch),
             EndWait.answered_by(self._end_wait),
         ]
 
@@ -164,6 +176,10 @@ class RelayedRequests:
         if (throttling := self._dispatch.active_throttling) is not None:
             throttling.charge_refused(asked.subject, asked.topic, asked.size, asked.busy_s)
             self._end_turn(asked.subject, asked.topic, fetches=False)
+
+    def _refund_fetch(self, asked: RefundFetch) -> None:
+        if (throttling := self._dispatch.active_throttling) is not None:
+            throttling.refund_fetch(asked.subject, asked.topic, asked.size)
 
     def _end_turn(self, subject: Subject, topic: str, *, fetches: bool) -> None:
         if (throttling := self._dispatch.active_throttling) is None:

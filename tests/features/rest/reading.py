@@ -40,6 +40,14 @@ def pages(web, topic, cursor=None, **query):
 
 def code(answer):
     found = answer.json()
-    assert set(found) == {"error_code", "message"}
+    optional = {"cursor"} if answer.status_code == 410 else set()
+    assert set(found) - optional == {"error_code", "message"}
     assert found["error_code"] // 100 == answer.status_code
     return found["error_code"]
+
+
+def offered_cursor(web, topic, **query):
+    """The cursor of the 410 that this read must get."""
+    answer = get(web, topic, **query)
+    assert code(answer) == 41001
+    return answer.json()["cursor"]

@@ -3,6 +3,7 @@
 import http.client
 import json
 import socket
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, closing
 from dataclasses import replace
 from urllib.parse import urlsplit
@@ -11,7 +12,8 @@ import httpx
 import pytest
 
 from rivven.features.rest.bodies import BODIES_BYTES_MAX, BODY_BYTES_MAX
-from rivven.http.admin.server import REST_CONNECTIONS_PER_PEER_MAX
+from rivven.http.admin.server import CONNECTIONS_PER_PEER_MAX, REST_CONNECTIONS_PER_PEER_MAX
+from rivven.identity.oidc.jwks import WAITING_PER_HOST_MAX
 from tests.conformance.client import Client
 from tests.conformance.web import Web, web_of
 from tests.console.visitor import Visitor
@@ -21,7 +23,7 @@ from tests.features.tenants.exchanging import give, issuer_body
 from tests.shipped import trail
 from tests.shipped.broker import ShippedBroker
 from tests.shipped.client_certificates import ClientAuthority
-from tests.shipped.issuer import ScriptedIssuer
+from tests.shipped.issuer import ScriptedIssuer, SigningKey, answer_json
 from tests.shipped.pki import https_context
 from tests.shipped.tenants import make_tenant
 
@@ -47,9 +49,9 @@ def code(answer):
     return found["error_code"]
 
 
-def announce(door, records, token, size):
-    """Announces a body to the port of `rest.bind`. Returns the socket, and the first status: 100 to go on."""
-    plain = socket.create_connection(("127.0.0.1", urlsplit(door.own_url).port), 60)
+def announce(door, records, token, size, url=None):
+    """Announces a body, by default to `rest.bind`. Returns the socket, and the first status: 100 to go on."""
+    plain = socket.create_connection(("127.0.0.1", urlsplit(url or door.own_url).port), 60)
     sock = https_context(door.ca).wrap_socket(plain, server_hostname="localhost")
     head = f"POST {records} HTTP/1.1\r\nHost: localhost\r\nAuthorization: Bearer {token}\r\n"
     sock.sendall(f"{head}Content-Length: {size}\r\nExpect: 100-continue\r\n\r\n".encode())
@@ -123,6 +125,27 @@ def test_jwt_of_a_tenant_needs_the_prefix_and_reaches_only_that_tenant(door, web
         assert code(alice.get(f"/tenants/other{records}")) == 40301
     assert code(web.get(f"{records}?from=earliest")) == 40401
     assert code(web.get(prefix + records)) == 40301
+
+
+def test_jwt_gets_503_while_its_key_cannot_be_fetched_and_401_if_there_is_no_such_key(door):
+    def send_no_keys(handler):
+        answer_json(handler, [])
+        return True
+
+    records = "/tenants/rotating/namespaces/prod/topics/orders/records"
+    with ScriptedIssuer(door.broker.pki) as issuer:
+        tenant = make_tenant(door.broker, "rotating", idp_issuers=[issuer_body(issuer)])
+        give(tenant.api(), "writers", "user:ida", ("topic:*", "produce"))
+        Site(door.broker, tenant.account()).create("orders")
+        issuer.script = send_no_keys
+        issuer.keys.append(key := SigningKey(kid="rotated"))
+        with door.client(issuer.token("ida", key)) as ida, ThreadPoolExecutor(24) as threads:
+            for refused in threads.map(lambda _: ida.post(records), range(3 * WAITING_PER_HOST_MAX)):
+                assert code(refused) == 50302 and refused.headers["retry-after"]
+            issuer.script = None
+            with door.client(issuer.token("ida", SigningKey(kid="invented"))) as forger:
+                assert code(forger.post(records)) == 40101
+            assert ida.post(records).json()["offsets"][0]["offset"] == 0
 
 
 def test_listed_page_may_use_the_own_port_with_a_token_and_read_its_refusals(door, web, records):
@@ -199,24 +222,31 @@ def test_bodies_of_one_user_leave_memory_for_others_and_give_it_back(door, web, 
     assert stored(web, records) == ["other"]
 
 
+def test_idle_connections_keep_no_sender_out(door, records):
+    context, login = https_context(door.ca), {"Authorization": f"Bearer {door.token}"}
+    for url in map(urlsplit, (door.url, door.own_url)):
+        with ExitStack() as kept:
+            for _ in range(CONNECTIONS_PER_PEER_MAX + 1):
+                connection = http.client.HTTPSConnection("localhost", url.port, context=context, timeout=60)
+                kept.enter_context(closing(connection)).request("POST", url.path + records, b"x", login)
+                with connection.getresponse() as answer:
+                    assert (answer.status, "offsets" in json.load(answer)) == (200, True)
+
+
 def test_callers_who_fill_their_connections_leave_room_for_administrators(door, records):
-    context, port = https_context(door.ca), urlsplit(door.url).port
+    def status_of_one_more(token):
+        sock, status = announce(door, f"/rest{records}", token, 1, door.url)
+        kept.enter_context(sock)
+        return status
 
-    def status_on_new_connection(token, path):
-        connection = kept.enter_context(
-            closing(http.client.HTTPSConnection("localhost", port, context=context))
-        )
-        connection.request("GET", path, headers={"Authorization": f"Bearer {token}"})
-        return connection.getresponse().status
-
-    tokens = [door.token_of(door.user().user) for _ in range(4)]
+    tokens = [door.token_of(door.user(("topic:*", "produce")).user) for _ in range(4)]
     with ExitStack() as kept:
         admitted = 0
         for token in tokens:
-            while status_on_new_connection(token, f"/rest{records}") == 403:
+            while status_of_one_more(token) == 100:
                 admitted += 1
         assert admitted == REST_CONNECTIONS_PER_PEER_MAX
-        assert status_on_new_connection(door.token, "/v1/whoami") == 200
+        assert web_of(door.broker).get("/v1/whoami").status == 200
         with door.client(url=door.own_url) as client:
             assert client.post(records, content="x").status_code == 200
 

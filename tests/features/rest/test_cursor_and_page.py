@@ -39,11 +39,20 @@ def rendered(data, offset=0, limit=100):
     return json.loads(b"[%b]" % records), moved
 
 
-def test_a_cursor_is_refused_after_any_cut_or_changed_character():
-    cursor = Cursor(TOPIC, None, {0: Position(2**63 - 1, 3), 1: Position(0)}, 1)
+def test_cursor_without_a_run_has_the_released_format():
+    cursor, released = (
+        Cursor(TOPIC, None, {0: Position(5, 3)}, 1),
+        "AQAAAAAAAAAAAAAAAAAAAAf_____AAEAAAAAAAAABQAAAAOYw_xJ",
+    )
+    assert (decode_cursor(released), encode_cursor(cursor)) == (cursor, released)
+
+
+@pytest.mark.parametrize("run", [0, 1_798_833_600_000])
+def test_a_cursor_is_refused_after_any_cut_or_changed_character(run):
+    cursor = Cursor(TOPIC, None, {0: Position(2**63 - 1, 3), 1: Position(0)}, 1, run)
     text = encode_cursor(cursor)
     assert decode_cursor(text) == cursor
-    assert decode_cursor(encode_cursor(cursor.narrowed(9))) == Cursor(TOPIC, 9, {9: Position(0)})
+    assert decode_cursor(encode_cursor(cursor.narrowed(9))) == Cursor(TOPIC, 9, {9: Position(0)}, run=run)
     for at, character in enumerate(text):
         for wrong in text[:at], text[:at] + ("B" if character == "A" else "A") + text[at + 1 :]:
             with pytest.raises(ValueError, match="incomplete"):

@@ -364,3 +364,28 @@ def test_a_stopping_broker_tells_which_records_are_stored_or_in_doubt(tmp_path):
     assert "may be stored" in refused(answer, 50302)
     fates = [(each["offset"], each["error_code"]) for each in answer.json()["offsets"]]
     assert fates == [(0, None), (None, 50303), (None, 50302)]
+
+
+@pytest.mark.parametrize("timestamp", [0, 1_798_833_600, 946_684_800_000])
+def test_mistaken_timestamp_is_refused_only_where_it_would_expire_the_record(door, web, timestamp):
+    records = [{"key": "a", "value": 1}, {"key": "b", "value": 2, "timestamp": timestamp}]
+    for topic in door.topic(), door.topic(cleanup_policy="compact,delete"):
+        message = refused(post(web, topic, records), 42206)
+        assert message.startswith("records[1].timestamp") and "milliseconds" in message
+        assert places(post(web, topic, records[:1])) == [(0, 0)]
+    for keeping in (
+        {"retention_ms": -1},
+        {"retention_ms": 2**63 - 1},
+        {"cleanup_policy": "compact"},
+        {"message_timestamp_type": "LogAppendTime"},
+    ):
+        assert places(post(web, door.topic(**keeping), records)) == [(0, 0), (0, 1)]
+
+
+def test_batch_is_not_stored_as_one_record(door, web):
+    path, body = f"/topics/{door.topic()}/records", {"records": [{"value": "YQ=="}]}
+    for embedded in "json", "binary", "text", "avro":
+        headers = {"Content-Type": V2.format(embedded).upper() + "; charset=utf-8"}
+        answer = web.post(path, json=body, headers=headers)
+        assert answer.status_code == 415 and "without /records" in answer.text
+    assert places(web.post(path, json=body, headers={"Content-Encoding": "identity"})) == [(0, 0)]

@@ -17,6 +17,7 @@ import pytest
 from rivven.api.produce import NOT_APPENDED
 from tests.conformance.client import Client, batch, fresh
 from tests.features.bridges.sites import Site
+from tests.features.rest.reading import write
 from tests.shipped.broker import ShippedBroker
 from tests.shipped.cluster import ShippedCluster
 from tests.shipped.tenants import admin_of, api_of, make_tenant
@@ -92,6 +93,32 @@ def test_eight_connections_get_one_value_past_a_users_byte_rates(door, target):
     assert max(int(each.headers.get("Retry-After", 0)) for each in answers) <= (len(VALUE) + 200) / RATE
     assert passed(at_once(broker, user, "GET", reading, 1), "consumer_byte_rate") == 1
     assert passed(at_once(broker, user, "GET", reading), "consumer_byte_rate") == 0
+
+
+def assert_pays_for_its_pages(site, broker, account, topic):
+    """The topic gets one batch of 600 kB, and the account may read 1,000 bytes a second."""
+    write(site, topic, *["x" * 100] * 5500)
+    read = partial(at_once, broker, account, "GET", times=1)
+    path = f"/rest/topics/{topic}/records"
+    for _ in range(2):
+        assert read(f"{path}?limit=1")[0].status_code == 200
+    [served], [refused] = read(path), read(path)
+    assert len(served.json()["records"]) == 500
+    assert not passed([refused], "consumer_byte_rate")
+    assert int(refused.headers["Retry-After"]) <= len(served.content) / 1000 + 1
+
+
+@pytest.mark.parametrize("entity", ["user", "topic"])
+def test_reader_pays_for_its_pages_and_not_for_whole_batches(door, entity):
+    topic, user = door.topic(), door.user(("topic:*", "consume"))
+    limit(door.broker, {entity: user.user if entity == "user" else topic}, consumer_byte_rate=1000)
+    assert_pays_for_its_pages(door.kafka, door.broker, user, topic)
+
+
+def test_tenant_pays_for_its_pages_and_not_for_whole_batches(door):
+    account = make_tenant(door.broker, "paging", quotas={"consumer_byte_rate": 1000}).account()
+    (site := Site(door.broker, account)).create("orders")
+    assert_pays_for_its_pages(site, door.broker, account, "orders")
 
 
 def test_debt_of_a_kafka_producer_refuses_its_user_and_nobody_else(door, target):
@@ -172,3 +199,13 @@ def test_leader_refuses_a_debt_that_was_made_through_another_node(tmp_path):
         assert passed(answers, "producer_byte_rate") == 1 == stored_records(cluster[1], topic)
         with cluster.client(2) as follower:
             assert follower.produce(topic, batch(b"v")).error_message == NOT_APPENDED
+
+
+@pytest.mark.cluster
+@pytest.mark.nightly
+def test_reader_pays_for_its_pages_through_a_node_that_does_not_lead(tmp_path):
+    with ShippedCluster(tmp_path) as cluster:
+        topic = cluster.create_topic(replicas=[[1, 2, 3]])
+        limit(cluster[1], {"topic": topic}, consumer_byte_rate=1000)
+        cluster.until(lambda: all(api_of(cluster[node]).get("/v1/quotas")["items"] for node in (1, 2)))
+        assert_pays_for_its_pages(Site(cluster), cluster[2], cluster[1].admin, topic)

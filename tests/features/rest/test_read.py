@@ -8,7 +8,7 @@ from confluent_kafka import Producer, TopicPartition
 from confluent_kafka.admin import NewPartitions
 
 from rivven.features.rest.page import PAGE_BYTES_MAX
-from tests.features.rest.reading import code, get, page, pages, values, write
+from tests.features.rest.reading import code, get, offered_cursor, page, pages, values, write
 from tests.shipped.tenants import admin_of, rivven_as
 
 pytestmark = pytest.mark.medium
@@ -148,6 +148,17 @@ def test_gone_records_are_never_skipped_in_silence(door, web):
     assert code(get(web, topic, cursor=level)) == 41001
 
 
+def test_410_offers_a_cursor_that_passes_only_the_gaps(door, web):
+    topic = door.topic(3)
+    write(door.kafka, topic, *({"value": "read", "partition": p} for p in range(3)))
+    cursor = page(web, topic)["cursor"]
+    write(door.kafka, topic, *({"value": f"{p}{n}", "partition": p} for p in range(3) for n in "ab"))
+    for partition in 0, 2:
+        trim(door, topic, 2, partition)
+    offered = offered_cursor(web, topic, cursor=cursor)
+    assert sorted(values(page(web, topic, cursor=offered))) == ["0b", "1a", "1b", "2b"]
+
+
 def test_a_cursor_belongs_to_one_topic(door, web):
     topic, other = door.topic(), door.topic()
     write(door.kafka, topic, "0", "1")
@@ -186,6 +197,7 @@ def test_a_wrong_query_names_its_parameter(door, web):
             assert code(answer) == 42206, query
             assert f"query.{name}" in answer.json()["message"], query
     assert code(get(web, topic, partition=1)) == 40402
+    assert "write @1700000000" in get(web, topic, 1_700_000_000).text
 
 
 @pytest.mark.nightly

@@ -6,7 +6,7 @@ import pytest
 
 from tests.features.bridges.sites import Site
 from tests.features.rest.door import Door
-from tests.features.rest.reading import code, get, page, values, write
+from tests.features.rest.reading import code, get, offered_cursor, page, values, write
 from tests.shipped.cluster import ShippedCluster
 from tests.shipped.tenants import admin_of, api_of
 
@@ -58,6 +58,9 @@ def test_a_cursor_follows_leaders_and_reports_what_they_have_lost(tmp_path):
         for topic in moving, lossy:
             write(site, topic, "new", "newer")
         assert [code(get(web, lossy, cursor=cursor)) for cursor in lost] == [41001, 41001]
+        for cursor in lost:
+            offered = offered_cursor(web, lossy, cursor=cursor)
+            assert values(page(web, lossy, cursor=offered)) == ["new", "newer"]
         for cursor in before, at_the_end:
             assert values(page(web, moving, cursor=cursor)) == ["new", "newer"]
         assert not page(web, spread, cursor=served["cursor"])["records"]

@@ -69,8 +69,12 @@ class Posting(Scenario):
         value, query = bodies.any_bytes(self.random), self.pick(HASHES)
         key = self.pick([None, bodies.any_text(self.random).encode()])
         parts = [query, "" if key is None else f"key={quote(key, safe='')}"]
-        answer = self._post(f"/records?{'&'.join(filter(None, parts))}", value, self.pick(WRONG_TYPES))
-        self._expect(answer, [Meant(key, value, [])], query)
+        content_type = self.pick(WRONG_TYPES)
+        answer = self._post(f"/records?{'&'.join(filter(None, parts))}", value, content_type)
+        if content_type == media_type("avro"):
+            assert_refused(answer, "batch")
+        else:
+            self._expect(answer, [Meant(key, value, [])], query)
 
     @step(5)
     def post_wrong_field(self):
@@ -102,9 +106,8 @@ class Posting(Scenario):
     @step()
     def post_wrong_query(self):
         query = self.pick(["partitioner=md5", "partitioner=", "partitioner=%ff", "partitoner=crc32"])
-        answer = self._post(
-            f"{self.pick(['', '/records'])}?{query}", self._any_body("json"), media_type("json")
-        )
+        path, content_type = self.pick([("", media_type("json")), ("/records", "application/json")])
+        answer = self._post(f"{path}?{query}", self._any_body("json"), content_type)
         assert_refused(answer, query.partition("=")[0])
 
     @step(6)

@@ -197,8 +197,8 @@ def comparable(value):
     if isinstance(value, dict):
         if isinstance(used := value.get("used"), dict):
             value = value | {"used": {name: used[name] for name in used if not _MEASURED.search(name)}}
-        if value.keys() == {"records", "cursor"}:  # The cursor has the topic's id.
-            value = value | {"cursor": repr(decode_cursor(value["cursor"])._replace(topic_id=None))}
+        if value.keys() in ({"records", "cursor"}, {"error_code", "message", "cursor"}):
+            value = value | {"cursor": repr(decode_cursor(value["cursor"])._replace(topic_id=None, run=0))}
         if value.get("code") == "DISK_KEEPS_UP":  # Only the root gets it, and it times the node's syncs.
             value = value | {"text": None}
         if any(each.startswith(_TOLD_TO_THE_OPERATOR) for each in value.get("left_out") or ()):
