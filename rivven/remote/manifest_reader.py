@@ -92,17 +92,27 @@ class Archive:
         that they must not extend.
         """
 
-    async def raise_generation(self, generation: int) -> None:
+    async def raise_generation(self, generation: int, shortened: ManifestHead | None = None) -> None:
         """Fences the manifest's writers from before a restore, by raising the cluster generation in its head.
-        A partition without a manifest gets an empty one.
+        A partition without a manifest gets an empty one. `shortened` replaces the head that it was made from.
         """
         for _ in range(ATTEMPTS_MAX):
             await self.load()
             # The next attempt's read also confirms that our own write has taken effect.
             if self.head.generation >= generation:
                 return
+            if shortened is not None and shortened.counter != self.head.counter:
+                break
+            # This step lets a later restore work out the counter that the old cluster has left.
+            counter = self.head.counter + generation - self.head.generation
+            # A downloaded log may end with a filler in place of `last_batch`, which is no divergence.
             head = replace(
-                self.head, generation=generation, epoch=0, writer="", counter=self.head.counter + 1
+                shortened or self.head,
+                generation=generation,
+                epoch=0,
+                writer="",
+                counter=counter,
+                last_batch=None,
             )
             content = await self.keys.sign(encode_head(head))
             with suppress(Conflict):

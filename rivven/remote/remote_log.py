@@ -28,12 +28,12 @@ from rivven.config.settings import LONG_MAX
 from rivven.log.files import Buffer
 from rivven.log.partition_log import PartitionLog
 from rivven.remote.bucket import BucketError, Missing
-from rivven.remote.manifest import Epochs, ManifestEntry, ManifestHead, Piece, joined_epochs
+from rivven.remote.manifest import HEAD_NAME, Epochs, ManifestEntry, ManifestHead, Piece, joined_epochs
 from rivven.remote.manifest_reader import Archive
 from rivven.remote.manifest_writer import HeadWriter
 from rivven.remote.piece import build_entry_and_footer, split_into_blocks
 from rivven.remote.reader import RemoteReader
-from rivven.remote.sealing import PieceKeys
+from rivven.remote.sealing import PieceKeys, RetiredSigner
 from rivven.remote.store import RemoteStore
 from rivven.remote.upload_source import (
     PendingPiece,
@@ -145,12 +145,29 @@ class RemoteLog(HeadWriter):
             # records, so it begins anew, like a leader that finds no head at all.
             self.head, self._etag, self._differs_at = ManifestHead(self.folder), None, LONG_MAX
             exists = await super().load()
+        except RetiredSigner:
+            if self.taken or self._log_start() < self.log.log_start_offset:
+                raise
+            exists = await self._discard_retired_head()
         if not self.taken and (uploaded := self.head.last_batch) is not None:
             await self.log.wait_to_open()
             # `uploaded` is (last offset, first timestamp, size). None means that the local log cannot tell.
             same = await batch_fingerprint(self.log, uploaded[0]) in (None, uploaded)
             self._differs_at = LONG_MAX if same else uploaded[0]
         return exists
+
+    async def _discard_retired_head(self) -> bool:
+        """Lets the next write replace the head of a backup that was away during a re-encryption. Returns True
+        if another leader has replaced it meanwhile, which the read after that of the ETag shows.
+        """
+        key = self.folder + HEAD_NAME
+        etag = await self._read_etag(key)
+        try:
+            return await super().load()
+        except RetiredSigner:
+            self.head, self._etag, self._differs_at = ManifestHead(self.folder), etag, LONG_MAX
+            self.store.faults.clear(key)
+            return False
 
     def fits(self) -> bool:
         """Whether the local log continues the partition's data in the bucket. After an unclean election it

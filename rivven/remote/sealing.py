@@ -27,6 +27,10 @@ Tag = Callable[[bytes], bytes]
 """A function that returns the HMAC of a message under one remote key."""
 
 
+class RetiredSigner(Altered):
+    """A manifest is signed with a key that a re-encryption has since destroyed, so nobody can read it."""
+
+
 class PieceKeys(Protocol):
     """The keys of one partition's objects. KeyUnavailable means retry later; its message gives the cause."""
 

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 from contextlib import contextmanager
 from datetime import UTC, datetime
+from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, cast
 
@@ -22,10 +23,13 @@ from rivven_cli.data_directory import (
 from rivven_cli.exits import CommandFailed, Exit
 from rivven_cli.moved_positions import describe_moved_positions
 from rivven_cli.output import dry_run_option, output_option, report_done, show_one, show_rows, warn
+from rivven_cli.progress import Progress
 from rivven_cli.session import CliSession, pass_session
+from rivven_cli.unit_options import size_text
 from rivven_client.admin import rest
 from rivven_client.failure_codes import FailureCode
 from rivven_client.failures import ClientFailed
+from rivven_shared.listing import first_few
 
 if TYPE_CHECKING:
     from rivven.config.models import Config
@@ -35,6 +39,10 @@ _FILE = click.Path(path_type=Path, dir_okay=False)
 _FOLDER = click.Path(path_type=Path, file_okay=False, readable=False)
 
 TOPICS_NAMED = 5
+_UNVERIFIED = (
+    "this backup has no upload history, as from 0.8.0 or earlier: if it was copied while a broker ran,"
+    " it may lack records from before its time"
+)
 
 
 def _time(milliseconds: int | None) -> str | None:
@@ -99,10 +107,12 @@ def status(session: CliSession, path: Path | None, output: str) -> None:
     if count := found.get("damaged_objects"):
         warn(f"a restore would fail: {count} objects of the backup are missing or altered")
     _warn_of_excluded(found.get("excluded_topics"))
+    if found.get("complete_verified") is False:
+        warn(_UNVERIFIED)
     if _has_fault(found, "foreign_prefix"):
         warn(f"the {place} is another cluster's, and so is any backup that is shown here")
     if _has_fault(found, "superseded"):
-        warn("this is an old copy or a clone, and it uploads nothing; --config shows the newer copy's backup")
+        warn(f"nothing is uploaded: this node or the {kind} is an old copy or a clone, as the fault says")
 
 
 def _warn_of_excluded(excluded: list[str] | None) -> None:
@@ -308,6 +318,16 @@ def _warn_of_defaults(changed: list[dict[str, Any]]) -> None:
     help="Continue even if the file's defaults delete records or offsets that the old cluster kept.",
 )
 @click.option(
+    "--accept-missing-end",
+    is_flag=True,
+    help="Continue even if a partition lacks its last pieces, or expired first ones, and give those up.",
+)
+@click.option(
+    "--no-download",
+    is_flag=True,
+    help="Download only compacted and internal topics. The backup stays the only copy of the others.",
+)
+@click.option(
     "--rehearse",
     is_flag=True,
     help="Make a copy that runs beside the cluster. It only reads the backup, and starts no outgoing work.",
@@ -326,6 +346,8 @@ def restore(
     without: tuple[str, ...],
     force: bool,
     accept_shorter_defaults: bool,
+    accept_missing_end: bool,
+    no_download: bool,
     rehearse: bool,
     disk_copy: bool,
     dry_run: bool,
@@ -335,7 +357,7 @@ def restore(
     if rehearse and force:
         raise click.UsageError("--force cannot be used with --rehearse, which fences nothing.")
     if disk_copy:
-        if not rehearse or keyrings or without or accept_shorter_defaults:
+        if not rehearse or any((keyrings, without, accept_shorter_defaults, accept_missing_end, no_download)):
             raise click.UsageError("--disk-copy needs --rehearse, and takes no option about the backup.")
         _prepare_disk_copy(path, data_dir, output, dry_run=dry_run)
         return
@@ -343,9 +365,52 @@ def restore(
 
     config = load_config_and_data_dir(path, data_dir, rehearses=rehearse)
     production = load_config(path, False) if rehearse else None
-    options = restore.RestoreOptions(dry_run, force, keyrings, without, accept_shorter_defaults, production)
-    with start_failures():
+    with start_failures(), Progress("bytes") as progress:
+        options = restore.RestoreOptions(
+            dry_run,
+            force,
+            keyrings,
+            without,
+            accept_shorter_defaults,
+            production,
+            accept_missing_end=accept_missing_end,
+            download=not no_download,
+            on_progress=partial(progress.bar, "downloading"),
+        )
         found = restore.restore(config, options)
+    _report_restore(found, config, output, has_left_out=bool(without))
+
+
+def _warn_of_missing_records(found: dict[str, Any]) -> None:
+    for each in found["missing_ends"]:
+        last = each["to_offset"]
+        lost = "all its records" if last is None else f"the offsets {each['from_offset']} to {last}"
+        warn(f"partition {each['partition']} of {each['topic']} loses {lost}, which the backup lacks")
+    if not found["complete_verified"]:
+        warn(_UNVERIFIED)
+    elif found["older_than_heartbeats"]:
+        warn(
+            "parts of this backup are older than the rest, as in a copy of a running one; its time is theirs"
+        )
+    for why in found["altered"]:
+        warn(f"a partition is not downloaded, and its consumers will stop at the damage: {why}")
+
+
+def _warn_of_only_copy(topics: list[dict[str, Any]]) -> None:
+    if topics:
+        named = first_few([each["topic"] for each in topics], TOPICS_NAMED)
+        size = size_text(sum(each["bytes"] for each in topics))
+        warn(
+            f"the records of {named} ({size}) stay only in the backup: keep a copy of it until they expire,"
+            " or restore onto a disk with room for them, without --no-download"
+        )
+
+
+def _report_restore(found: dict[str, Any], config: Config, output: str, *, has_left_out: bool) -> None:
+    dry_run, rehearse = not found["restored"], config.rehearsal
+    _warn_of_missing_records(found)
+    if not rehearse:
+        _warn_of_only_copy(found["only_in_backup"])
     _warn_of_defaults(found["changed_defaults"])
     for problem in found["node_problems"]:
         warn(f"the real restore would refuse this node: {problem}")
@@ -362,7 +427,7 @@ def restore(
             "the old key stores stay in the backup until you delete the folders of those topics; until then"
             " the old keyrings open the backup, and `keys rewrap` and `keys shred` may not finish"
         )
-    if without and not rehearse:
+    if has_left_out and not rehearse:
         place = "folder" if config.storage.remote and config.storage.remote.folder else "prefix"
         warn(
             f"if anybody may need a left-out topic, copy the whole {place} before this node's first start,"
@@ -384,7 +449,12 @@ def restore(
         return
     verb = "can be" if dry_run else "is"
     message = f"cluster {found['cluster_id']} with {found['topics']} topics {verb} restored"
-    message += f", complete until {until}" if until else ", from a backup that was never complete"
+    if until:
+        message += f", complete until {until}"
+    elif found["older_than_heartbeats"]:
+        message += ", from a backup that cannot show until when it is complete"
+    else:
+        message += ", from a backup that was never complete"
     steps = f"start this node, then let nodes {others} join or remove them" if others else "start this node"
     report_done(output, f"{message}; {'nothing was changed' if dry_run else steps}", found)
 

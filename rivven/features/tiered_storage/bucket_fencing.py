@@ -282,15 +282,23 @@ class Fence:
                 await self._catch_up()
                 if self._tokens.knows(mark.token):
                     break
+                number = mark.number
                 before, (mark, etag) = etag, await self._fetch()
                 if etag == before:
-                    raise self._refuse(
-                        "this cluster's data is outdated or cloned:"
-                        f" another copy of this cluster has used the {self._store.kind} since"
-                    )
+                    raise self._refuse(self._describe_unknown_token(number))
             self.superseded = False
             self._store.faults.clear(FENCE_KEY)
             return mark, etag
+
+    def _describe_unknown_token(self, number: int) -> str:
+        kind = self._store.kind
+        # That is no proof, because a cluster also counts the tokens that it writes to another prefix.
+        if number < self._tokens.newest.number:
+            return f"the {kind} seems to be an older copy, which lacks this cluster's latest changes"
+        return (
+            "this cluster's data is outdated or cloned:"
+            f" another copy of this cluster has used the {kind} since"
+        )
 
     async def _fetch(self) -> tuple[FenceMark | None, str | None]:
         store = self._store

@@ -20,7 +20,7 @@ from rivven.cluster.metadata.service import MetadataService
 from rivven.cluster.metadata.topic_state import Topic
 from rivven.log.encryption.sealing import KeyUnavailable, Sealer, SegmentHeader
 from rivven.remote.bucket import Altered
-from rivven.remote.sealing import sign_head, signer_of, verify_head
+from rivven.remote.sealing import RetiredSigner, sign_head, signer_of, verify_head
 
 if TYPE_CHECKING:
     from rivven.features.tiered_storage.key_manager import RemoteKeyManager
@@ -117,6 +117,8 @@ class PartitionKeys:
             return stored
         if key_id.hex() not in self._manager.stored(self._topic_id):
             if key_id.hex() not in self._state.holders:
+                if rotation_round_of_key(key_id.hex()) < self._state.oldest_round:
+                    raise RetiredSigner("the manifest is signed with a key from before a re-encryption")
                 raise Altered("the manifest is signed with a key that the topic does not have")
             await self._manager.reconcile(self._topic_id)
         tag = self._manager.keys.remote_key(self._topic_id, key_id).tag

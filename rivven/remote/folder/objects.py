@@ -52,7 +52,9 @@ RESERVE_SHARE: Final = 0.05
 with which retention and erasure begin.
 """
 SMALL_BYTES: Final = 4096
-"""An object of this size, such as a heartbeat, may use the reserve even if it is written unconditionally."""
+"""An object of this size may use the reserve even if it is written unconditionally."""
+_HEARTBEATS: Final = "backup/"
+"""Heartbeats of any size may use it too. Otherwise a restore would take a running broker for a dead one."""
 
 Pulse = Callable[[], None]
 """Tells the caller that its call makes progress. Raises NoVerdict if the caller no longer waits."""
@@ -99,7 +101,7 @@ class FolderObjects:
     ) -> str:
         _check_key(key)
         with self._folder() as files, ExitStack() as cleanup:
-            if if_match is None and not if_absent:
+            if if_match is None and not if_absent and not key.startswith(_HEARTBEATS):
                 _require_room(files, sum(map(len, parts)))
             draft = f"{WORK}/{self._entropy(16).hex()}"
             with self._changing(files):

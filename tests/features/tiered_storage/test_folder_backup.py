@@ -86,8 +86,10 @@ def test_broker_goes_on_in_the_bucket_after_an_import(tmp_path, folder, seaweed)
         produce(node.connection(), "orders", ORDERS)
         wait_for_backup(node)
         assert node.stop() == 0
-        # After a restore, the records are only in the folder.
-        assert restore(node, "--keyring", lose_disks(node, tmp_path / "keyring")).facts["restored"]
+        # After this restore, the records are only in the folder.
+        assert restore(node, "--no-download", "--keyring", lose_disks(node, tmp_path / "keyring")).facts[
+            "restored"
+        ]
         node.start()
         wait_for_backup(node)
 

@@ -118,7 +118,7 @@ def test_backup_is_watched_verified_rehearsed_and_restored(folder, tmp_path):
         assert files_in(folder) == before
 
         node.start()
-        restore_after_loss(node)
+        restore_after_loss(node, "--no-download")
         site.assert_restored()
 
         # No disk has these records any more, so nothing repairs the piece.

@@ -83,7 +83,7 @@ def test_failure_after_the_fence_says_so_and_restored_records_prevent_compaction
     assert "take over the prefix" in refused(restore(node, "--keyring", keyring), Exit.STORAGE)
     assert bucket.read("owner") != owner
     bucket.allow_all()
-    done = restore(node, "--keyring", keyring)
+    done = restore(node, "--keyring", keyring, "--no-download")
     assert done.returncode == 0, done.stderr
 
     with node.unharmed(), admin_of(node) as admin, Client(node.connection()) as client:

@@ -22,6 +22,8 @@ def test_node_is_restored_from_the_backup_folder_of_a_release_and_backs_up_to_it
     node.admin = Account(ADMIN, json.loads((tmp_path / "notes.json").read_text())["password"])
     done = restore(node, "--keyring", tmp_path / "keyring")
     assert done.returncode == 0, done.stderr
+    assert done.facts["complete_ms"] and not done.facts["complete_verified"]
+    assert "0.8.0" in done.stderr and done.facts["only_in_backup"] == []
     with node.unharmed():
         produce(node.connection(), "orders", [b"new"])
         assert consume(node.connection(), "orders") == {0: list(enumerate([*ORDERS, b"new"]))}

@@ -14,6 +14,7 @@ from rivven.cluster.metadata.identifiers import Identifiers
 from rivven.cluster.metadata.regions import Location
 from rivven.features.tiered_storage.backup import object_format
 from rivven.features.tiered_storage.backup.bucket_check import Unreported
+from rivven.features.tiered_storage.backup.download_plan import DownloadPlan
 from rivven.features.tiered_storage.backup.restore_preparation import Restoration
 from rivven.features.tiered_storage.backup.restored_directory import _restore_logs
 from rivven.features.tiered_storage.backup.restored_metadata import restored_events
@@ -174,7 +175,8 @@ async def restored(old, place):
     keys, operator.threads = Keys(0), Threads(operator.random)
     keys.waiting = dict
     directory = LogDirectory.open("/data", site.disks[1], operator.threads, site, node_id=1, keys=keys)
-    await _restore_logs(SimpleNamespace(directory=directory, topic_keys=keys), restoration)
+    downloads = DownloadPlan(restoration, operator.random.choice([0, 1 << 40]))
+    await _restore_logs(SimpleNamespace(directory=directory, topic_keys=keys), restoration, downloads)
     await directory.close()
     site.disks[1].restart()
     site.given_up = dict(old.given_up)

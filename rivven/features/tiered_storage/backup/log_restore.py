@@ -7,7 +7,7 @@ it: the markers that its transactions lack (`SplitTransactions`), and then the c
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 
 from rivven.cluster.tiering.replica_bootstrap import snapshot_saver
 from rivven.log.directory import LogDirectory
@@ -134,7 +134,9 @@ class Download:
         log: PartitionLog,
         archive: Archive,
         start: int,
+        on_piece: Callable[[int], None],
     ) -> None:
+        self._on_piece = on_piece
         self._directory = directory
         self._log = log
         self._archive = archive
@@ -142,17 +144,25 @@ class Download:
         self._now_ms = archive.store.clock.now_ms
         self._begun = False
 
-    async def run(self, epoch: int, appended: list[bytearray]) -> None:
+    async def run(self, epoch: int, appended: list[bytearray], *, resume: bool) -> None:
         """Downloads the partition's objects from the bucket into the local log. Then adds the batches
-        `appended`, and starts the leader epoch `epoch`.
+        `appended`, and starts the leader epoch `epoch`. With `resume`, it keeps what an interrupted run with
+        the same arguments has written.
         """
-        archive = self._archive
+        archive, log = self._archive, self._log
+        kept_end = 0
+        if resume and log.online and log.log_start_offset <= self._start < log.log_end_offset:
+            await log.wait_to_open()
+            self._begun = True
+            kept_end = log.log_end_offset
         async for piece in archive.pieces(self._start):
-            async with archive.store.uploading:  # The semaphore bounds the pieces in memory.
-                await self._copy(piece)
+            if piece.end_offset > kept_end:
+                async with archive.store.uploading:  # The semaphore bounds the pieces in memory.
+                    await self._copy(piece)
+            self._on_piece(piece.size)
         if not self._begun:
             await self._create_log(self._start)
-        await self._finish(epoch, appended)
+        await self._finish(epoch, appended[max(0, kept_end - archive.end) :])  # Each has one offset.
 
     async def _copy(self, piece: Piece) -> None:
         start = self._start

@@ -1,7 +1,7 @@
 """The format of the objects under `backup/<generation>/`, which docs/internals/formats.md describes.
 
 Each object begins with a plaintext JSON line, the label, which shows the backup's age and the KEKs it needs.
-The rest is encrypted, with the label as associated data.
+The rest is encrypted, with the label as associated data. Only a heartbeat's is not: see `upload_history`.
 """
 
 from __future__ import annotations
@@ -205,6 +205,10 @@ class Contents(NamedTuple):
     heartbeats: dict[str, WriterHeartbeat]
     altered: dict[str, str]
     """By object key: the reason why the object's label cannot be read."""
+    limit_ms: int | None = None
+    """If objects are older than the heartbeats say: the agreed time up to which they are complete, or 0 if
+    that is unknown. See `upload_history`.
+    """
 
     @property
     def snapshot(self) -> SnapshotLabel | None:
@@ -217,7 +221,7 @@ class Contents(NamedTuple):
 
         It is a date of the slowest clock, so that it holds for whatever any node has dated before it.
         """
-        if (snapshot := self.snapshot) is None:
+        if (snapshot := self.snapshot) is None or self.limit_ms == 0:
             return 0
         beats = {
             each.node: each for each in self.heartbeats.values() if each.generation == snapshot.generation
@@ -235,6 +239,8 @@ class Contents(NamedTuple):
             ((all_stopped and beat.led_complete_ms) or beat.complete_ms) - (beat.skew_ms or 0)
             for beat in (beats[node] for node in awaited)
         )
+        if self.limit_ms is not None:
+            agreed_ms = min(agreed_ms, self.limit_ms)
         return max(0, agreed_ms + slowest_ms)
 
 

@@ -29,12 +29,19 @@ from rivven.core.plugin_lookup import UnknownExtension
 from rivven.core.start_failures import ExitCode, StartFailed, failures_of
 from rivven.errors import RivvenError
 from rivven.features.tiered_storage.backup import object_format
-from rivven.features.tiered_storage.backup.bucket_check import Unreported, read_backup_status
+from rivven.features.tiered_storage.backup.bucket_check import Unreported
+from rivven.features.tiered_storage.backup.copy_status import read_copy_status
+from rivven.features.tiered_storage.backup.download_plan import (
+    DownloadPlan,
+    OnProgress,
+    free_bytes,
+    room_for_downloads,
+)
 from rivven.features.tiered_storage.backup.position_plan import plan_positions
 from rivven.features.tiered_storage.backup.reader import KeksMissing, OpenedBackup
 from rivven.features.tiered_storage.backup.restore_preparation import Restoration, writing_nodes
 from rivven.features.tiered_storage.backup.restored_defaults import ChangedDefault, compare_defaults
-from rivven.features.tiered_storage.backup.restored_directory import check_empty, fill_directory
+from rivven.features.tiered_storage.backup.restored_directory import can_resume, check_empty, fill_directory
 from rivven.features.tiered_storage.backup.saved_keyrings import choose_saved_keks
 from rivven.features.tiered_storage.backup.wrap_trial import try_wraps
 from rivven.features.tiered_storage.rehearsal.preparation import HeldWrites, check_rehearsal
@@ -59,6 +66,9 @@ class RestoreOptions(NamedTuple):
     accept_shorter_defaults: bool = False
     rehearsed: Config | None = None
     """In a rehearsal: production's configuration, whose keys open the backup."""
+    accept_missing_end: bool = False
+    download: bool = True
+    on_progress: OnProgress | None = None
 
 
 def offline_status(config: Config) -> dict[str, Any]:
@@ -69,7 +79,7 @@ def offline_status(config: Config) -> dict[str, Any]:
     async def status() -> dict[str, Any]:
         bucket = open_remote(remote)
         try:
-            return await read_backup_status(bucket, SystemClock().now_ms)
+            return await read_copy_status(bucket, SystemClock())
         finally:
             await bucket.close()
 
@@ -134,18 +144,21 @@ async def _restore(config: Config, options: RestoreOptions) -> dict[str, Any]:
             bucket, contents, _providers(options.rehearsed or config, options.keyrings, stack)
         )
         await backup.open(snapshot)
-        restoration = await _check_backup(config, store, backup, options.without)
+        restoration = await _check_backup(config, store, backup, options)
         changed = await _check_defaults(config, snapshot, restoration, options.accept_shorter_defaults)
         await asyncio.to_thread(try_wraps, config, restoration)
         restoration.saved_keks = await asyncio.to_thread(choose_saved_keks, config, backup)
-        generation = max(owner.generation if owner else 0, snapshot.generation) + 1
+        downloads = await _plan_downloads(config, restoration, options, node_problems)
+        resume = owner is not None and can_resume(config, restoration, owner)
+        restoration.may_have_fenced = resume
+        generation = max(owner.generation if owner else 0, snapshot.generation) + (0 if resume else 1)
         facts = _restore_summary(config, restoration, backup, generation) | {"metadata_ms": snapshot.taken_ms}
         facts |= {"changed_defaults": [each._asdict() for each in changed], "node_problems": node_problems}
         facts["needs_own_keyring"] = await _find_unsaved(config, snapshot, restoration, len(options.keyrings))
         if options.dry_run:
             positions = await plan_positions(restoration, store.clock.now_ms())
         else:
-            complete_ms = contents.complete_ms
+            complete_ms = backup.contents.complete_ms
             details: dict[str, Fact] = {
                 "generation": generation,
                 "complete_until": timestamp(complete_ms) if complete_ms else None,
@@ -153,10 +166,38 @@ async def _restore(config: Config, options: RestoreOptions) -> dict[str, Any]:
                 "without": sorted(options.without),
                 "shorter_defaults": [each.name for each in changed if each.shorter],
             }
+            if restoration.missing_ends:
+                details["missing_ends"] = sorted({each.topic for each in restoration.missing_ends})
             new_owner = OwnerMark(snapshot.cluster_id, generation)
             with _admitting_takeover(config, restoration):
-                positions = await fill_directory(config, restoration, new_owner, etag, details)
-        return facts | positions.summary() | {"restored": not options.dry_run}
+                positions = await fill_directory(
+                    config, restoration, new_owner, etag, details, downloads, resume=resume
+                )
+        return (
+            facts
+            | positions.summary()
+            | downloads.summary()
+            | {"restored": not options.dry_run, "resumed": resume}
+        )
+
+
+async def _plan_downloads(
+    config: Config, restoration: Restoration, options: RestoreOptions, node_problems: list[str]
+) -> DownloadPlan:
+    """Raises StartFailed if the required topics do not fit. A forced dry run adds that to `node_problems`."""
+    free = await asyncio.to_thread(free_bytes, config.data_dir)
+    # A rehearsal often shares its disk with production, and must not fill it.
+    room = room_for_downloads(config, free) if options.download and not config.rehearsal else 0
+    plan = DownloadPlan(restoration, room, options.on_progress)
+    if plan.required_bytes > free:
+        reason = (
+            f"the compacted and internal topics need {plan.required_bytes} bytes, but {config.data_dir} has"
+            f" room for {free}"
+        )
+        if not (options.dry_run and options.force):
+            raise StartFailed(reason, "use a larger disk, or --without TOPIC", ExitCode.STORAGE)
+        node_problems.append(reason)
+    return plan
 
 
 @contextmanager
@@ -253,9 +294,9 @@ def _abbreviate(lines: Sequence[str]) -> str:
 
 
 async def _check_backup(
-    config: Config, store: RemoteStore, backup: OpenedBackup, without: Collection[str]
+    config: Config, store: RemoteStore, backup: OpenedBackup, options: RestoreOptions
 ) -> Restoration:
-    image = backup.image
+    image, without = backup.image, options.without
     for whose, permitted in image.region_limits():
         if why := location_violation(configured_location(config), config.node.id, permitted, whose):
             raise StartFailed(
@@ -266,11 +307,15 @@ async def _check_backup(
         raise StartFailed(f"the backup has no topic {unknown[0]}", "check --without", ExitCode.CONFIG)
     left_out = backup.shredded() | {ids[name] for name in without}
     defaults = BrokerValues(config.node.id, config.broker).topic_defaults(image.broker_configs)
-    restoration = Restoration(store, backup, defaults, left_out)
+    restoration = Restoration(
+        store, backup, defaults, left_out, accept_missing_end=options.accept_missing_end
+    )
     await restoration.survey()
     otherwise = "; --without TOPIC leaves a topic out"
     if locked := [f"topic {name} {why}" for name, why in sorted(restoration.locked.items())]:
         raise _keks_missing(_abbreviate(locked), otherwise)
+    if restoration.missing_ends and not options.accept_missing_end:
+        otherwise = f"; --accept-missing-end gives up only the pieces at the ends of a partition{otherwise}"
     damage = [each for each in restoration.check.findings if each.problem != "unknown"]
     if lines := [f"{each.key} of topic {each.topic} is {each.problem}" for each in sorted(damage)]:
         raise StartFailed(
@@ -331,6 +376,11 @@ def _restore_summary(
         "cluster_id": image.cluster_id,
         "generation": generation,
         "complete_ms": backup.contents.complete_ms or None,
+        "complete_verified": restoration.histories.has_all_nodes,
+        "older_than_heartbeats": backup.contents.limit_ms is not None,
+        "missing_ends": [
+            each._asdict() for each in sorted(restoration.missing_ends, key=lambda each: each[:2])
+        ],
         "topics": len(restored & image.topics.keys()),
         "left_out": sorted(image.topics.keys() - restored),
         "excluded_topics": sorted(topic.name for topic in excluded),

@@ -13,7 +13,8 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Collection, Mapping
-from typing import Final
+from contextlib import suppress
+from typing import Final, NamedTuple
 from uuid import UUID
 
 from msgspec import json
@@ -33,12 +34,14 @@ from rivven.features.tiered_storage.backup.former_bucket_folders import (
     former_folder_versions,
 )
 from rivven.features.tiered_storage.backup.log_restore import SplitTransactions
+from rivven.features.tiered_storage.backup.missing_ends import without_expired_start, without_missing_end
 from rivven.features.tiered_storage.backup.object_format import Contents
 from rivven.features.tiered_storage.backup.reader import KeksMissing, OpenedBackup, RestoredKeys
+from rivven.features.tiered_storage.backup.upload_history import Histories, read_histories
 from rivven.groups.topic_renames import owner_of
 from rivven.keys.topic_keyring import TopicKey
-from rivven.remote.bucket import Bucket, Conflict
-from rivven.remote.manifest import Piece, topic_folder
+from rivven.remote.bucket import Altered, Bucket, Conflict
+from rivven.remote.manifest import ManifestHead, Piece, topic_folder
 from rivven.remote.manifest_reader import Archive
 from rivven.remote.store import OWNER_KEY, OwnerMark, RemoteStore
 
@@ -58,6 +61,16 @@ async def writing_nodes(bucket: Bucket, contents: Contents) -> list[int]:
     return []
 
 
+class MissingEnd(NamedTuple):
+    """The last offsets of a partition, or its expired first ones, whose pieces the backup lacks."""
+
+    topic: str
+    partition: int
+    from_offset: int
+    to_offset: int | None
+    """None if the partition's folder is empty."""
+
+
 class Restoration:
     """Prepares a restore from a decrypted backup: checks it, fences the old cluster, and finds each
     partition's objects in the bucket. The methods raise RivvenError.
@@ -69,7 +82,14 @@ class Restoration:
         backup: OpenedBackup,
         defaults: Mapping[str, str],
         left_out: Collection[UUID],
+        *,
+        accept_missing_end: bool = False,
     ) -> None:
+        self._accept_missing_end = accept_missing_end
+        self.missing_ends: list[MissingEnd] = []
+        """Unless they are accepted, their objects are among the findings too."""
+        self._shortened: dict[Archive, ManifestHead] = {}
+        self.histories = Histories([], has_all_nodes=False)
         self._store = store
         self.backup = backup
         self._defaults = defaults
@@ -122,10 +142,22 @@ class Restoration:
             self.keys[topic.topic_id] = await asyncio.to_thread(self.backup.keys_of, topic.topic_id)
 
         await run_concurrently(topics, open_keys)
+        self.histories = await read_histories(self._store.bucket, self.backup.contents)
         await run_concurrently(
             ((topic, index) for topic in topics for index in range(topic.partitions)), self._check_partition
         )
         await self.check.find_unknown_objects(lambda: self.image)
+        self.backup.contents = self.backup.contents._replace(limit_ms=self._limit_ms(topics))
+
+    def _limit_ms(self, topics: list[Topic]) -> int | None:
+        if self.missing_ends and not self.histories.has_all_nodes:
+            return 0  # Nothing tells how old the missing records are.
+        heads = {}
+        for topic in topics:
+            for index in range(topic.partitions):
+                archive = self.archive_of(topic.topic_id, index)
+                heads[topic.topic_id, index] = ManifestHead("") if archive is None else archive.head
+        return self.histories.limit_ms(self.backup.contents, heads)
 
     async def _check_partition(self, partition: tuple[Topic, int]) -> None:
         topic, index = partition
@@ -149,12 +181,39 @@ class Restoration:
 
         try:
             if (sizes := await self.check.load_manifest(archive, topic.name)) is not None:
+                await self._shorten(topic, index, archive, sizes)
                 await self.check.verify_pieces(archive, topic.name, sizes, check)
                 self._archives.setdefault((topic.topic_id, index), []).append(archive)
+            elif archive.folder in self.check.heads and not await self._store.bucket.holds(archive.folder):
+                self._note_empty_folder(topic, index, archive.folder)
         except KeksMissing as error:
             self.locked[topic.name] = error.message
         if keys.found_plain and not state.plain:  # The snapshot predates the first upload.
             self.image.apply(replace(state, plain=True, was_plain=True))
+
+    async def _shorten(self, topic: Topic, index: int, archive: Archive, stored: Collection[str]) -> None:
+        """Changes the manifest only in memory. `fence` writes it."""
+        loaded = archive.head
+        start = max((each.start for each in self.histories.of((topic.topic_id, index))), default=0)
+        config = self.config_of(topic)
+        expires = config.deletes and config.retention_ms >= 0
+        before_ms = self._store.clock.now_ms() - config.retention_ms if expires else 0
+        archive.head = without_expired_start(loaded, stored, start, before_ms)
+        with suppress(Altered):  # The check of the pieces reports a damaged page.
+            archive.head = await without_missing_end(archive, stored)
+        for first, end in ((loaded.start, archive.start), (archive.end, loaded.end)):
+            if first < end:
+                self.missing_ends.append(MissingEnd(topic.name, index, first, end - 1))
+        if not self._accept_missing_end:
+            archive.head = loaded
+        elif archive.head is not loaded:
+            self._shortened[archive] = archive.head
+
+    def _note_empty_folder(self, topic: Topic, index: int, folder: str) -> None:
+        """A copy has nothing of a partition that was created after it had listed the folders."""
+        self.missing_ends.append(MissingEnd(topic.name, index, 0, None))
+        if self._accept_missing_end:
+            self.check.findings = [each for each in self.check.findings if not each.key.startswith(folder)]
 
     async def fence(self, owner: OwnerMark, etag: str | None) -> None:
         """Takes over the bucket's prefix for the restored cluster, so that the old cluster can upload no
@@ -169,7 +228,9 @@ class Restoration:
                 f"another restore has taken {self._store.place} meanwhile; run only one restore at a time"
             ) from None
         archives = (archive for found in self._archives.values() for archive in found)
-        await run_concurrently(archives, lambda archive: archive.raise_generation(owner.generation))
+        await run_concurrently(
+            archives, lambda archive: archive.raise_generation(owner.generation, self._shortened.get(archive))
+        )
 
     async def markers_of(self, topic_id: UUID, archive: Archive) -> list[bytearray]:
         """Returns a partition's missing transaction markers. A mirror gets them from its source instead."""

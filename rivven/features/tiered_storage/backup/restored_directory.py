@@ -1,8 +1,9 @@
 """The part of a restore that writes: the key store, the metadata and the logs of the founding node.
 
 A marker file (`RESTORING_NAME`) is made durable before anything else changes, and is removed last. A broker
-does not start on a directory that has it, and another restore empties such a directory and begins again. So
-an interrupted restore never passes for a complete one.
+does not start on a directory that has it, so an interrupted restore never passes for a complete one. Once
+only the logs are left, the marker gets a fingerprint of the restore. Another restore with that fingerprint
+resumes the download. Any other empties the directory and begins again.
 
 In between, the order is: audit the intent, restore the keys, fence the old cluster, and restore the metadata
 and the logs. The keys come first, so that a key provider that refuses them leaves the old cluster its prefix.
@@ -16,6 +17,7 @@ import os
 import shutil
 from contextlib import suppress
 from functools import partial
+from hashlib import sha256
 from pathlib import Path
 
 from rivven.app.audit.auditing import Auditing
@@ -27,7 +29,6 @@ from rivven.audit.events import INTENT, SUCCESS, AuditEvent, Fact
 from rivven.clock import SystemClock
 from rivven.cluster.metadata import records
 from rivven.cluster.metadata.bucket_key_holders import FormerKeks, RemoteKeys
-from rivven.cluster.metadata.topic_names import TRAIL_TOPIC
 from rivven.cluster.metadata.topic_state import Topic
 from rivven.config.models import Config
 from rivven.config.processes import PROCESSES_NAME
@@ -36,6 +37,7 @@ from rivven.core.start_failures import ExitCode, StartFailed
 from rivven.errors import StorageFailed
 from rivven.features.tiered_storage.backup import log_restore
 from rivven.features.tiered_storage.backup.bucket_check import run_concurrently
+from rivven.features.tiered_storage.backup.download_plan import DownloadPlan
 from rivven.features.tiered_storage.backup.position_plan import PositionPlan, plan_positions
 from rivven.features.tiered_storage.backup.reader import OpenedBackup
 from rivven.features.tiered_storage.backup.restore_preparation import Restoration
@@ -52,6 +54,7 @@ from rivven.log.files import OsFiles
 from rivven.log.identity import LOCK_NAME, lock_directory
 from rivven.machine.journal_frames import chunk_records
 from rivven.peers.certificates import KEY_FILE
+from rivven.remote.bucket import Altered
 from rivven.remote.store import OwnerMark
 from rivven.telemetry import Metrics
 from rivven_keys.files import path_exists
@@ -84,6 +87,37 @@ def _directory_entries(directory: Path) -> list[str]:
     return sorted(set(os.listdir(directory)) - unused) if path_exists(directory) else []
 
 
+def _fingerprint(config: Config, restoration: Restoration, owner: OwnerMark) -> bytes:
+    """A digest of all that decides the restored keys, metadata and records."""
+    encryption = config.storage.encryption
+    node = config.node.id, bool(config.cluster), configured_location(config), sorted(config.broker.items())
+    keys = encryption.key_source, sorted((each.node, each.kek) for each in restoration.saved_keks)
+    digest = sha256(repr((owner, restoration.backup.contents.snapshot, node, keys)).encode())
+    for topic in restoration.topics:
+        for index in range(topic.partitions):
+            archive = restoration.archive_of(topic.topic_id, index)
+            digest.update(repr((topic.topic_id, archive and archive.head)).encode())
+    return digest.hexdigest().encode()
+
+
+def can_resume(config: Config, restoration: Restoration, owner: OwnerMark) -> bool:
+    """Whether the directory holds this same restore, interrupted after it became the backup's `owner`."""
+    marker = config.data_dir / RESTORING_NAME
+    keys = config.storage.encryption.key_directory_of(config.data_dir)
+    if config.rehearsal or not path_exists(marker) or not path_exists(keys / STATE_NAME):
+        return False
+    return marker.read_bytes() == _fingerprint(config, restoration, owner)
+
+
+def _write_marker(config: Config, fingerprint: bytes) -> None:
+    """Writes in place, since a temporary file would make the directory non-empty."""
+    with open(config.data_dir / RESTORING_NAME, "wb", opener=partial(os.open, mode=0o600)) as marker:
+        marker.write(fingerprint)
+        marker.flush()
+        os.fsync(marker.fileno())
+    OsFiles().sync_directory(str(config.data_dir))
+
+
 def _clear_for_restore(config: Config, cluster_id: str, now_ms: int) -> None:
     """Marks the directory as restoring, clears an interrupted restore, and moves key stores aside."""
     files, keys = key_file.PrivateOsFiles(), config.storage.encryption.key_directory_of(config.data_dir)
@@ -93,9 +127,7 @@ def _clear_for_restore(config: Config, cluster_id: str, now_ms: int) -> None:
         # This raises for a key store that is in use or belongs to another cluster.
         if path_exists(keys / STATE_NAME):
             open_key_store(files, str(keys), cluster_id, may_create=False).close()
-        if RESTORING_NAME not in _directory_entries(config.data_dir):
-            os.close(os.open(config.data_dir / RESTORING_NAME, os.O_CREAT | os.O_WRONLY, 0o600))
-            files.sync_directory(str(config.data_dir))
+        _write_marker(config, b"")
         if config.rehearsal:  # Otherwise a real restore would take an interrupted rehearsal for its own.
             write_mark(config.data_dir, Mark(now_ms, None))
         leftovers = set(_directory_entries(config.data_dir)) - {RESTORING_NAME, MARK_NAME}
@@ -114,7 +146,14 @@ def _clear_for_restore(config: Config, cluster_id: str, now_ms: int) -> None:
 
 
 async def fill_directory(
-    config: Config, restoration: Restoration, owner: OwnerMark, etag: str | None, details: dict[str, Fact]
+    config: Config,
+    restoration: Restoration,
+    owner: OwnerMark,
+    etag: str | None,
+    details: dict[str, Fact],
+    downloads: DownloadPlan,
+    *,
+    resume: bool,
 ) -> PositionPlan:
     """Fills the data directory from the backup. `etag` is that of the bucket's owner object, as the old
     cluster left it. Raises StartFailed, RivvenError, OSError.
@@ -124,21 +163,24 @@ async def fill_directory(
         AuditEvent("cluster_change", "restore", "cluster", each, details=details)
         for each in (INTENT, SUCCESS)
     )
-    _clear_for_restore(config, owner.cluster_id, SystemClock().now_ms())
+    if not resume:
+        _clear_for_restore(config, owner.cluster_id, SystemClock().now_ms())
     auditing = Auditing(config, OsFiles(), SystemClock(), Metrics())
     await auditing.start()
     try:
         await auditing.trail.intent(intent)
-        async with offline_storage(config, restoring=owner.cluster_id) as (storage, _):
-            assert storage.encryption is not None
-            await asyncio.to_thread(
-                _restore_keys, config, storage.encryption, restoration, restoration.backup
-            )
-            await restoration.fence(owner, etag)
-            await _restore_metadata(config, storage, restoration, owner.generation)
+        if not resume:
+            async with offline_storage(config, restoring=owner.cluster_id) as (storage, _):
+                assert storage.encryption is not None
+                await asyncio.to_thread(
+                    _restore_keys, config, storage.encryption, restoration, restoration.backup
+                )
+                await restoration.fence(owner, etag)
+                await _restore_metadata(config, storage, restoration, owner.generation)
+            _write_marker(config, _fingerprint(config, restoration, owner))
         # Reopen the storage, because topic keys are loaded only when the directory is opened.
         async with offline_storage(config, restoring=owner.cluster_id) as (storage, _):
-            positions = await _restore_logs(storage, restoration)
+            positions = await _restore_logs(storage, restoration, downloads)
         if isinstance(bucket := restoration.backup.bucket, HeldWrites):
             await bucket.finish_rehearsal(config.data_dir, restoration.backup.contents.complete_ms)
         await auditing.trail.result(result)
@@ -234,12 +276,8 @@ async def _restore_metadata(
     await storage.metadata_opened()
 
 
-async def _restore_logs(storage: Storage, restoration: Restoration) -> PositionPlan:
-    """Creates all local logs, and returns how it has moved groups and sources back.
-
-    Compacted topics and most internal ones are downloaded, because they are read locally. So is a partition
-    in a former folder, which will be deleted. The others begin empty, and are read from the bucket.
-    """
+async def _restore_logs(storage: Storage, restoration: Restoration, downloads: DownloadPlan) -> PositionPlan:
+    """Creates all local logs, and returns how it has moved groups and sources back."""
     directory, keys = storage.directory, storage.topic_keys
     assert directory is not None
     assert keys is not None
@@ -262,16 +300,25 @@ async def _restore_logs(storage: Storage, restoration: Restoration) -> PositionP
             await log_restore.start_empty_log(directory, log, epoch, corrections, now_ms)
             return
         appended = await restoration.markers_of(topic.topic_id, archive) + corrections
-        read_locally = config.compacted or (topic.internal and topic.name != TRAIL_TOPIC)
-        if read_locally or restoration.is_in_former_folder(topic, archive):
+        if downloads.includes(topic, archive):
             start = restoration.start_of(topic.topic_id, index)
-            await log_restore.Download(directory, log, archive, start).run(epoch, appended)
-        else:
-            if not appended and topic.topic_id not in restoration.image.mirrors:  # A mirror adds no offset.
-                appended = await log_restore.gap_filler_batch(archive)
-            await log_restore.start_log_at_remote_end(
-                directory, log, archive, restoration.era(topic), epoch, appended
-            )
+            download = log_restore.Download(directory, log, archive, start, downloads.advance)
+            try:
+                # Corrections come in no fixed order, so it is unknown which ones an interrupted run wrote.
+                await download.run(epoch, appended, resume=not corrections)
+            except Altered as error:
+                if downloads.is_required(topic, archive):
+                    raise
+                # The records around the damage can still be read from the backup.
+                downloads.give_up(topic, archive, error.message)
+                log = await directory.open_partition(topic.topic_id, index, config)
+            else:
+                return
+        if not appended and topic.topic_id not in restoration.image.mirrors:  # A mirror adds no offset.
+            appended = await log_restore.gap_filler_batch(archive)
+        await log_restore.start_log_at_remote_end(
+            directory, log, archive, restoration.era(topic), epoch, appended
+        )
 
     await run_concurrently(
         ((topic, index) for topic in restoration.topics for index in range(topic.partitions)), restore_log

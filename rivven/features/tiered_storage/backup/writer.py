@@ -54,6 +54,7 @@ from rivven.features.tiered_storage.backup.former_key_stores import (
 )
 from rivven.features.tiered_storage.backup.object_format import L, SnapshotLabel, StoreLabel, WriterHeartbeat
 from rivven.features.tiered_storage.backup.regular_check import RegularCheck
+from rivven.features.tiered_storage.backup.upload_history import UploadHistory, read_history
 from rivven.keys.agreed_secret import AgreedSecret
 from rivven.keys.key_store_backup import FormerKeyStore, topics_in
 from rivven.machine.journal_frames import payload_of
@@ -115,6 +116,10 @@ class BackupWriter:
         self._generation = metadata.image.of(Identifiers).generation
         self._alone = asyncio.Lock()
         self._backlog = UploadBacklog()
+        self._history: UploadHistory | None = None
+        """None until that of the last run has been read."""
+        self._snapshot_ms = 0
+        """The date of the metadata snapshot that this node has last written or found."""
         self._uploaded: tuple[object, object] | None = None
         """The key store's version and the list of manifests at the last upload of the key store."""
         self._changes, self._deletions, self._saved_changes = 1, 1, 0
@@ -209,6 +214,8 @@ class BackupWriter:
             await self._claim_bucket()
             if self._earlier_ms is None:
                 contents = await object_format.read_contents(self._store.bucket)
+                own = object_format.heartbeat_key(self._generation, self._metadata.node_id)
+                self._history = await read_history(self._store.bucket, own) or UploadHistory()
                 self._earlier_ms = contents.complete_ms
                 if self.check is not None:
                     self.check.resume(contents)
@@ -397,6 +404,8 @@ class BackupWriter:
         )
         found, etag = await self._read_label(key, SnapshotLabel)
         if not self._is_controller:
+            if found is not None:
+                self._snapshot_ms = found.taken_ms
             # The metadata index decreases only in a recovery, and then the controller overwrites the
             # snapshot.
             if found is not None and found.index >= needed:
@@ -424,6 +433,7 @@ class BackupWriter:
                 raise
             return
         self._saved_changes, self._saved_ms = changes, label.taken_ms
+        self._snapshot_ms = label.taken_ms
 
     async def _encryption_histories(self) -> list[TopicHolders]:
         """Returns, for each topic, whether it has ever had unencrypted records. A single node stores that
@@ -461,7 +471,13 @@ class BackupWriter:
             led_complete_ms=led_complete_ms,
             check=self.check.result() if self.check else None,
         )
-        await self._store.put(object_format.heartbeat_key(self._generation, beat.node), [json.encode(beat)])
+        content = json.encode(beat)
+        if self._history is not None:
+            complete_ms = led_complete_ms or beat.complete_ms
+            agreed_ms = complete_ms - self._skew_ms() if complete_ms else 0
+            self._history.record(self._replicas, image.topics_by_id, self._snapshot_ms, agreed_ms)
+            content += await self._history.encode()
+        await self._store.put(object_format.heartbeat_key(self._generation, beat.node), [content])
 
     async def review_former_stores(self) -> list[FormerKeyStore]:
         """Returns the key stores of former nodes that the bucket still has. The controller first deletes

@@ -1,0 +1,57 @@
+"""How the history in the heartbeats dates a copy of the backup."""
+
+from uuid import UUID
+
+import pytest
+
+from rivven.features.tiered_storage.backup.object_format import Contents, SnapshotLabel
+from rivven.features.tiered_storage.backup.upload_history import (
+    VERSIONS_KEPT,
+    Histories,
+    PartitionHistory,
+    UploadHistory,
+    Version,
+    add_version,
+)
+from rivven.remote.manifest import ManifestHead
+
+ORDERS = UUID(int=1), 0
+CONTENTS = Contents(
+    {"": SnapshotLabel(cluster_id="c", generation=0, node=1, taken_ms=50, index=1)}, {}, {}, {}
+)
+LED = [Version(2, 10, 100), Version(3, 20, 200), Version(4, 20, 300)]
+
+
+def limit_ms(*nodes, **head):
+    histories = [UploadHistory(partitions={ORDERS: PartitionHistory(versions)}) for versions in nodes]
+    return Histories(histories, True).limit_ms(CONTENTS, {ORDERS: ManifestHead("", **head)})
+
+
+@pytest.mark.parametrize(
+    ("counter", "end", "wanted"), [(5, 30, None), (4, 20, None), (3, 20, 200), (4, 15, 100), (1, 5, 0)]
+)
+def test_manifest_is_as_old_as_the_newest_version_that_it_has(counter, end, wanted):
+    assert limit_ms(LED, counter=counter, end=end) == wanted
+
+
+def test_interrupted_restores_do_not_make_a_manifest_newer():
+    assert limit_ms(LED, generation=2, counter=5, end=20) == 200
+
+
+def test_follower_can_show_that_a_manifest_is_old_and_its_leader_dates_it():
+    assert limit_ms(LED, [Version(0, 30)], counter=4, end=20) == 300
+
+
+def test_old_metadata_dates_the_copy():
+    history = UploadHistory(metadata=[Version(50, 0, 70), Version(80, 0, 90)])
+    assert Histories([history], True).limit_ms(CONTENTS, {}) == 70
+
+
+def test_thinned_history_is_never_too_late_and_errs_in_proportion_to_the_age():
+    versions, count = [], 1_000
+    for number in range(1, count + 1):
+        add_version(versions, Version(number, number, number * 1_000))
+    assert len(versions) == VERSIONS_KEPT
+    for age in range(1, count):
+        stated_age = count - limit_ms(versions, counter=count - age, end=count - age) // 1_000
+        assert age <= stated_age <= 3 * age
