@@ -26,7 +26,7 @@ REASONS: Final = {
     "denied": "Check the credentials, and the rights to get, put, delete and list under the prefix",
     "no_bucket": "Check storage.remote.bucket, region and endpoint_url",
     "wrong_region": "Nothing is uploaded; take a bucket in the region that storage.remote.region names",
-    "no_folder": "Mount the folder's volume, or prepare a new folder with `rivven remote init-folder`",
+    "no_folder": "Mount the folder's volume, or run `rivven remote init-folder` on a new or copied folder",
     "other_folder": "Mount the right volume; to change volumes, stop the broker and copy the whole folder",
     "folder_denied": "Give the folder and its files to the broker's user, and remove links from it",
     "folder_read_only": "Mount the folder's volume for writing; under systemd, update the unit, and use /mnt",
@@ -36,9 +36,8 @@ REASONS: Final = {
     "diverged": "Nothing of the partition is uploaded or deleted; was its disk put back from an older copy?",
     "foreign_prefix": "Give each cluster a prefix or folder of its own",
     "superseded": (
-        "This is an old copy of a disk, or a clone: go back to the newer copy, restore from the backup, or"
-        " take another prefix or folder. To go on with this copy, stop the other for good and delete the"
-        " object"
+        "Keep the newer one. If that is this cluster, stop any other copy of it for good and delete the"
+        " object `fence`, so that uploads resume. Otherwise see docs/reference/bucket.md"
     ),
     "unknown_topic": "Its objects are kept; delete them by hand if nobody needs them",
     "backup_stalled": "The backup grows older until the key store and the metadata can be uploaded",
