@@ -144,6 +144,7 @@ SERIES = [
     ("generated/source/test_source.py", "rivven_connect/", 2, 120),
     ("generated/test_keys.py", "keys app rivven_keys/", 1, 40),
     ("generated/backup/test_backup.py", "features/tiered_storage remote keys groups transactions", 1, 60),
+    ("generated/backup/test_copies.py", "features/tiered_storage remote", 1, 60),
     ("generated/backup/test_folder.py", "features/tiered_storage remote", 1, 60),
     ("generated/endings/test_endings.py", "rivven_client/ rivven_cli/consume/ groups server", 1, 40),
     ("client/test_model.py", "rivven_client/ client/", 4, 100),
