@@ -35,7 +35,7 @@ from rivven.app.processes.process_role import ProcessRole
 from rivven.app.raft_engine import require_engine
 from rivven.app.regions import claim_region
 from rivven.app.restart.restart_check_setup import Restarts
-from rivven.app.reused_user_names import watch_reused_names
+from rivven.app.reused_user_names import share_suspensions, watch_reused_names
 from rivven.app.services import Services, Stage
 from rivven.app.unknown_name_warnings import NameLog
 from rivven.cluster.metadata.bucket_folders import RemoteFolders
@@ -82,6 +82,7 @@ class Broker:
         await self._open_metadata()
         await claim_region(s)
         node_keys = await self._open_partitions()
+        await f.rest.start()
         s.audit_signing = AuditSigning(s.auditing, s.storage.secrets)
         if s.storage.encryption is not None:
             from rivven.app.keys.key_management_setup import start_key_operations  # Only for encryption.
@@ -134,6 +135,12 @@ class Broker:
         s.tasks.spawn(s.auditing.maintain_files(s.metadata), "audit files")
         follow_dynamic_settings(s)
         start_retention(s)
+        await share_suspensions(s)
+        self._become_ready()
+
+    def _become_ready(self) -> None:
+        s = self.services
+        s.network.start_accepting()
         s.on_stop(Stage.WORK, s.metrics.stalls.stop)
         s.metrics.stalls.start()
         self.start_lines += self._administration.start_lines()

@@ -72,7 +72,7 @@ def serve_kafka(
     bridges: Callable[[], BridgeAdmission],
     review_settings: SettingsReview,
 ) -> None:
-    """Build the table of APIs, and accept connections. Raises StartFailed."""
+    """Build the table of APIs, and the listeners. Raises StartFailed."""
     requests = MemoryBudget(s.config.limits.request_memory_bytes)
     produces = ProduceMemory(pool_bytes(requests.total_bytes))
     s.tasks.spawn(trim_heap_after_floods(produces.filled, lambda: produces.may_be_full), "trim the heap")

@@ -60,7 +60,7 @@ class Network:
         clock: Clock,
         metrics: Metrics,
     ) -> None:
-        """Start to accept on every bound address. Raises StartFailed for unusable certificates."""
+        """Make a listener for every bound address. Raises StartFailed for unusable certificates."""
         config = self._config
         limits = ConnectionLimits(
             frame_bytes_max=int_setting(config, "socket.request.max.bytes"),
@@ -94,6 +94,8 @@ class Network:
             self.listeners.append(listener)
             log_advertised_address(listener, section)
         self._bound = []
+
+    def start_accepting(self) -> None:
         for listener in self.listeners:
             listener.start()
 

@@ -31,6 +31,22 @@ def watch_reused_names(s: Services) -> None:
     _follow_leavers(s, grants)
 
 
+async def share_suspensions(s: Services) -> None:
+    """Learns whom the other nodes have suspended. Call it once this node answers them, before any login."""
+    if s.cluster is None:
+        return
+    from rivven.identity.providers.suspension_sharing import ListSuspensions, SuspensionSharing
+
+    s.questions.add(ListSuspensions.answered_by(lambda _asked: s.departures.suspensions()))
+    logins, membership = s.authentication.provider, s.cluster.membership
+    if logins is None or logins.calls.lookup_problem:  # This node would never see a user return.
+        return
+    assert membership is not None
+    sharing = SuspensionSharing(s.departures, s.questions)
+    await sharing.catch_up(lambda: membership.voters)
+    s.tasks.spawn(sharing.run(logins.round_secs), "suspensions of other nodes")
+
+
 def _follow_leavers(s: Services, grants: GrantFinder) -> None:
     path = s.config.data_dir / FILE_NAMES
     remembers = path.exists()

@@ -79,7 +79,8 @@ class AuthConfig(Strict):
         ge=1,
         le=604_800,
         description="How long the tokens and memberships of a user or role that has left its file or the "
-        "password provider stay suspended, before they are permanently revoked.",
+        "password provider stay suspended, before they are permanently revoked. If the provider gives its "
+        "entries ids, as LDAP does, this applies only to disabled users.",
     )
     scram: ScramConfig = Field(default=ScramConfig(), description="SCRAM-SHA-256 and SCRAM-SHA-512.")
     oidc: OidcConfig = Field(default=OidcConfig(), description="Tokens of identity providers.")

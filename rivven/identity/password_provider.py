@@ -20,13 +20,15 @@ class Identity:
     `deny_only_groups` are groups that the directory cannot vouch for, such as those of another domain. A rule
     that denies them something applies to the user, and one that grants them something does not.
     `entry_id` is an id that the directory never gives twice. By it the broker tells a user who returns from a
-    newcomer with the same name.
+    newcomer with the same name. If the entry has more such ids, put them into `other_entry_ids`: any one of
+    them then identifies it.
     """
 
     name: str
     groups: Collection[str] = ()
     deny_only_groups: Collection[str] = ()
     entry_id: str = field(default="", compare=False)
+    other_entry_ids: Collection[str] = field(default=(), compare=False)
 
 
 @dataclass(frozen=True, slots=True)
@@ -35,7 +37,7 @@ class Refused:
 
     `reason` is for the log and the audit trail. No client sees it.
 
-    The broker does not send a refused password again for 15 minutes, so that it locks no account. Set
+    The broker sends a refused password at most twice in 15 minutes, so that it locks no account. Set
     `password_was_tried` to False if the refusal came before any check of the password, as for an unknown or
     disabled user. That user can then log in as soon as the directory allows it.
 
@@ -96,8 +98,8 @@ class UserLookup(Protocol):
         """Returns what a login would give now. `name` is that of an earlier `Identity`, or any name that an
         administrator asks about, so escape it as in `check_password`.
 
-        `Refused` suspends the user's tokens and roles, and ends them if it lasts for the grace period. So
-        return `Unavailable` when in doubt.
+        `Refused` suspends the user's tokens and roles. It ends them after the grace period if it has
+        `is_disabled`, or if the user had no `entry_id`. So return `Unavailable` when in doubt.
         """
         ...
 

@@ -11,6 +11,7 @@ import logging
 import math
 from collections.abc import Callable, Collection, Sequence
 from contextlib import suppress
+from itertools import islice
 from pathlib import Path
 from typing import Any, Protocol
 
@@ -52,6 +53,7 @@ _log = logging.getLogger("rivven.auth")
 POLL_SECONDS = 1.0
 ASK_SECONDS = 2.0
 NAMES_LOGGED = 20
+_SAMPLED_USERS = 3
 
 Claims = dict[str, Fingerprints | None]
 """How 0.7.0 objects to ending names: the fingerprints in its file, or None while its grace period runs."""
@@ -133,6 +135,8 @@ class DepartureService:
         self._saving = asyncio.Lock()
         self._changed = asyncio.Event()
         self.suspended_tokens: set[str] = set()
+        self.have_all_vanished = False
+        """Whether the latest round of lookups found none of the users that the provider used to have."""
         self.arrived: Callable[[Collection[str]], None] = lambda _principals: None
         """Called with the users and roles of the files that may be somebody else than before."""
         self.audit: Callable[[AuditEvent], object] = lambda _event: None
@@ -217,25 +221,53 @@ class DepartureService:
     def users_to_look_up(self) -> set[str]:
         """Returns the principals whose absence would suspend a role, and those that have left."""
         members = {member for _, member in self._metadata.image.of(Roles).bindings()}
-        return members | {each.principal for each in self._leavers.departures if each.cause == "provider"}
+        left = {each.principal for each in self._leavers.departures if each.cause == "provider"}
+        if not left:
+            return members
+        # A few others show whether everybody has vanished.
+        return members.union(left, islice(reversed(self._leavers.present["provider"]), _SAMPLED_USERS))
 
     def assume_provided(self, owner: Principal, tokens: set[str]) -> None:
         self._leavers.assume_provided(str(owner), tokens)
 
-    def provider_answered(self, user: Principal, entry_id: str | None, asked_at: float) -> None:
-        """Takes the provider's word on a user. `entry_id` is None for a refusal, and may be empty."""
-        own = None if entry_id is None else fingerprints([entry_id.encode()] if entry_id else [])
-        image = self._metadata.image
-        new = self._leavers.observe("provider", {str(user): own}, image, asked_at, alone=self._is_alone)
+    def provider_answered(
+        self, user: Principal, entry_ids: Sequence[str] | None, is_disabled: bool, asked_at: float
+    ) -> None:
+        """Takes the provider's word on a user. `entry_ids` is None for a refusal, and may be empty."""
+        found = {str(user): None if entry_ids is None else fingerprints(map(str.encode, entry_ids))}
+        new = self._leavers.observe(
+            "provider", found, self._metadata.image, asked_at, alone=self._is_alone, is_disabled=is_disabled
+        )
         self._apply()
         self._warn_of_namesakes(new)
 
-    def round_ended(self, is_watched: Callable[[Principal], bool]) -> None:
+    def round_ended(self, looked_up: Collection[str], is_watched: Callable[[Principal], bool]) -> None:
         """Forgets the provider's users of whom this node will hear no more, and stores the others."""
         present = self._leavers.present["provider"]
         for name in [name for name in present if not is_watched(Principal.parse(name))]:
             del present[name]
+        if self._leavers.departures:
+            self._leavers.forget_ended(self._metadata.image)
+        self.have_all_vanished = self._leavers.have_all_vanished(looked_up)
+        if not self.have_all_vanished:  # Otherwise their lookups must show when the fault is over.
+            self._leavers.forget_entries_without_grants()
+        self._apply()
         self._save_soon()
+
+    def suspensions(self) -> list[Departure]:
+        """Returns the departures of the provider's entries that have an id."""
+        return self._leavers.shared_departures()
+
+    def learn(self, told: Sequence[Departure], *, is_starting: bool) -> None:
+        """Takes the `suspensions` of other nodes."""
+        if not told:
+            return
+        self._leavers.learn(
+            told, self._metadata.image, lambda name: self.awaits_provider(Principal.parse(name))
+        )
+        if is_starting:
+            self._leavers.learn_revocations(told)
+        self._apply()
 
     # -- suspending ------------------------------------------------------------------------------------------
 
@@ -251,8 +283,14 @@ class DepartureService:
         self.recheck_sessions()
         self._save_soon()
         seen = list(filter(_is_worth_a_warning, departures))
+        new = [each for each in seen if each not in self._logged]
         _warn(
-            [each for each in seen if each not in self._logged],
+            [each for each in new if each.has_entry_id],
+            "%s has left %s. Its tokens (%d) and role memberships (%d) are suspended until it returns, and"
+            " end if it is disabled for auth.removal_grace_secs",
+        )
+        _warn(
+            [each for each in new if not each.has_entry_id],
             "%s has left %s. Its tokens (%d) and role memberships (%d) are suspended, and end unless it"
             " returns within auth.removal_grace_secs",
         )
@@ -269,7 +307,7 @@ class DepartureService:
             _warn(
                 [each for each in self._leavers.departures if each.principal in new and each in self._logged],
                 "%s is back in %s, but differs, so it is treated as a new one with the same name. The"
-                " earlier tokens (%d) and role memberships (%d) stay suspended, and will end",
+                " earlier tokens (%d) and role memberships (%d) stay suspended",
             )
 
     def _save_soon(self) -> None:

@@ -20,6 +20,10 @@ Ending cannot be undone, so it is safe only because of these conditions:
 - The period runs on the monotonic clock, and begins anew at each start. No clock and no crash shortens it.
 - Most machines run, and none that runs still has the leaver, or waits for it.
 
+A provider's entry with an id needs no end to keep a namesake out. So while it is only missing, or another has
+its name, it stays departed without limit. Its grace period runs only while the provider says "disabled", or a
+local user has the name. Such a departure can outlive every node that saw it, so the nodes share it.
+
 A user whom the file disables is no slip, so that departure has no grace period. It takes only tokens.
 
 A group that leaves the users file stays local for the grace period. Otherwise a half-written file would give
@@ -31,6 +35,7 @@ from __future__ import annotations
 import math
 from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from hashlib import sha256
+from itertools import chain
 from typing import Literal
 
 from msgspec import Struct
@@ -71,10 +76,21 @@ class Departure(Struct, eq=False, omit_defaults=True):
     is_doubted: bool = False
     is_ended: bool = False
     """Only memberships that restrict are left."""
+    revoked: set[tuple[str, str]] = set()
+    """Memberships that it has lost since. If they exist again, they are a namesake's."""
+
+    @property
+    def has_entry_id(self) -> bool:
+        return self.cause == "provider" and bool(self.fingerprints)
 
     @property
     def has_grants(self) -> bool:
         return bool(self.tokens or self.memberships)
+
+    def exclude(self, other: Departure) -> None:
+        """Drops the grants that the other departure lists."""
+        self.tokens -= other.tokens
+        self.memberships -= other.memberships
 
 
 class StoredNames(Struct):
@@ -113,6 +129,7 @@ class Leavers:
             "provider": dict(stored.provided),
         }
         self._since = dict.fromkeys([*stored.departures, *stored.further_departures], now)
+        """When each grace period began. Infinity says that it does not run."""
         self._confirmed: dict[Departure, float] = {}
         self._unseen_since_start = set(stored.present)
         self._file_groups = stored.groups
@@ -167,10 +184,12 @@ class Leavers:
         now: float,
         *,
         alone: bool,
+        is_disabled: bool = False,
     ) -> list[str]:
         """Takes what a source says of some names, with None for those that it lacks.
 
         Returns the names that are new, or that differ from before. A node is `alone` outside of a cluster.
+        `is_disabled` says that the provider has these names, but as disabled accounts.
         """
         present, new, changed = self.present[source], [], []
         earlier: dict[str, list[Departure]] = {}
@@ -199,6 +218,9 @@ class Leavers:
             if present[name] != known:
                 changed.append(name)
         self._begin(new, image, now)
+        for departure in chain(new, *earlier.values()):
+            if departure.has_entry_id and departure in self._since and not is_disabled:
+                self._since[departure] = math.inf
         return changed
 
     def _review(
@@ -229,8 +251,7 @@ class Leavers:
                 new[name].memberships.add((role, member))
         for earlier in self._since:  # A namesake that leaves never had these.
             if earlier.principal in new and earlier.cause != "disabled":
-                new[earlier.principal].tokens -= earlier.tokens
-                new[earlier.principal].memberships -= earlier.memberships
+                new[earlier.principal].exclude(earlier)
         for departure in departures:
             self._since[departure] = self._confirmed[departure] = now
         self.version += 1
@@ -264,14 +285,22 @@ class Leavers:
 
     def confirm(self, departure: Departure, now: float) -> None:
         """Notes that the leaver is still gone. Infinity says that it can never return."""
+        if self._since[departure] == math.inf:
+            self._since[departure] = now
         self._confirmed[departure] = max(now, self._confirmed.get(departure, now))
+
+    def have_all_vanished(self, looked_up: Iterable[str]) -> bool:
+        """Whether some of the provider's users have left, and none of these is still there."""
+        present = self.present["provider"]
+        left = (each for each in self._since if each.cause == "provider" and not each.is_ended)
+        gone = {each.principal for each in left if each.has_grants or each.principal not in present}
+        return bool(gone) and gone.issuperset(present.keys() & looked_up)
 
     # -- what the metadata says ------------------------------------------------------------------------------
 
     def forget_ended(self, image: Image) -> None:
         """Drops the grants that the metadata no longer has."""
-        tokens = {token.token_id for token in image.of(Tokens) if token.revoked_at_ms is None}
-        memberships = set(image.of(Roles).bindings())
+        tokens, memberships = _grants_in(image)
         for departure in self._since:
             if not (departure.tokens <= tokens and departure.memberships <= memberships):
                 departure.tokens &= tokens
@@ -281,15 +310,63 @@ class Leavers:
     def forget_memberships(self, ended: Collection[tuple[str, str]]) -> None:
         """A membership that is granted anew is the namesake's."""
         for departure in self._since:
+            if departure.has_entry_id:
+                departure.revoked |= departure.memberships.intersection(ended)
             departure.memberships.difference_update(ended)
         self.version += 1
 
+    def forget_entries_without_grants(self) -> None:
+        """Drops the departures that suspend nothing, and that no grace period would end."""
+        for departure in self.shared_departures():
+            # Another node may still list what the namesake was granted anew.
+            protects_namesake = departure.revoked and departure.principal in self.present["provider"]
+            if not (departure.has_grants or protects_namesake):
+                self.settle(departure)
+
     # -- what the nodes say ----------------------------------------------------------------------------------
+
+    def shared_departures(self) -> list[Departure]:
+        return [each for each in self._since if each.has_entry_id and not each.is_doubted]
+
+    def learn(self, told: Iterable[Departure], image: Image, is_unanswered: Callable[[str], bool]) -> None:
+        """Suspends what other nodes have suspended, unless this node's provider has shown the same entry."""
+        tokens, memberships = _grants_in(image)
+        by_name: dict[str, list[Departure]] = {}
+        for departure in self.shared_departures():
+            by_name.setdefault(departure.principal, []).append(departure)
+        for other in told:
+            name = other.principal
+            is_present = not other.fingerprints.isdisjoint(self.present["provider"].get(name, ()))
+            if is_present and not is_unanswered(name):
+                continue
+            new = Departure(name, other.fingerprints, cause="provider", is_ended=other.is_ended)
+            new.tokens = other.tokens & tokens
+            new.memberships = other.memberships & memberships
+            for own in by_name.setdefault(name, []):
+                new.exclude(own)
+                if own.fingerprints & new.fingerprints:
+                    new.memberships -= own.revoked
+            if not new.has_grants:
+                continue
+            for own in self._of(name):
+                if own.cause == "provider" and not own.has_entry_id:  # Its grace period would end them.
+                    own.exclude(new)
+            by_name[name].append(new)
+            self._since[new] = math.inf
+            self.version += 1
+
+    def learn_revocations(self, told: Iterable[Departure]) -> None:
+        """For a start: the metadata does not show that a membership was revoked and granted anew."""
+        for other in (each for each in told if each.revoked):
+            for own in self._of(other.principal):
+                if own.fingerprints & other.fingerprints:
+                    own.memberships -= other.revoked
+                    self.version += 1
 
     def is_due(self, departure: Departure) -> bool:
         if departure.cause == "disabled" or departure.is_ended:
             return True
-        return self._confirmed.get(departure, -math.inf) - self._since[departure] >= self._grace_secs
+        return self._confirmed.get(departure, -math.inf) >= self._since[departure] + self._grace_secs
 
     def open_questions(self) -> list[Departure]:
         """Returns the departures about which the other nodes must be asked now."""
@@ -301,6 +378,7 @@ class Leavers:
         if seen := [each for each in departures if not each.is_doubted]:
             return View(
                 "left" if all(map(self.is_due, seen)) else "waits",
+                frozenset().union(*(each.fingerprints for each in seen)),
                 tokens=frozenset().union(*(each.tokens for each in seen)),
                 memberships=frozenset().union(*(each.memberships for each in seen)),
             )
@@ -343,9 +421,16 @@ class Leavers:
     def adopt(self, departure: Departure, views: Iterable[View]) -> None:
         """Takes the other nodes' lists, because this node's may have grants of the namesake."""
         told = [view for view in views if view.tokens is not None]
+        if departure.has_entry_id:  # The lists may be those of an earlier entry of this name.
+            told = [
+                view for view in told if is_same_entry("provider", departure.fingerprints, view.fingerprints)
+            ]
         if told:
             departure.tokens = {token for view in told for token in view.tokens or ()}
             departure.memberships = {pair for view in told for pair in view.memberships}
+        for earlier in self._of(departure.principal):
+            if earlier.has_entry_id and not earlier.is_doubted:
+                departure.exclude(earlier)
         departure.is_doubted = False
         self.version += 1
 
@@ -365,3 +450,8 @@ class Leavers:
 
     def _of(self, name: str) -> list[Departure]:
         return [each for each in self._since if each.principal == name]
+
+
+def _grants_in(image: Image) -> tuple[set[str], set[tuple[str, str]]]:
+    tokens = {token.token_id for token in image.of(Tokens) if token.revoked_at_ms is None}
+    return tokens, set(image.of(Roles).bindings())

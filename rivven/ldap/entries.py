@@ -52,10 +52,9 @@ class Entry:
         self._attributes = {name.lower(): values for name, values in attributes.items()}
 
     @property
-    def unique_id(self) -> str:
-        """The entry's id in hex, or "" if the server shows none."""
-        ids = (value for name in ID_ATTRIBUTES for value in self._attributes.get(name.lower(), ()))
-        return next(ids, b"").hex()
+    def unique_ids(self) -> list[str]:
+        """The entry's ids in hex. A server may add a second kind of id to an old entry."""
+        return [value.hex() for name in ID_ATTRIBUTES for value in self._attributes.get(name.lower(), ())]
 
     def values(self, attribute: str) -> list[str]:
         wanted = attribute.lower()

@@ -1,8 +1,8 @@
 """Checks passwords and looks users up, on the first server that answers.
 
 A call opens its own connections and closes them, so threads share none, and a renewed authority or password
-counts at once. Only the directory's clear word becomes `Refused`, because a refusal that outlasts the grace
-period ends a user's tokens and roles for good.
+counts at once. Only the directory's clear word becomes `Refused`, because a refusal ends a user's
+sessions, and suspends its tokens and roles.
 
 A refused login is final: a wrong password is not tried on the next server, where it would count again.
 `ProviderAccount` decides when the broker's own password is tried again after a refusal.
@@ -129,7 +129,7 @@ class LdapProvider:
             with Connection(url, self._settings) as own:
                 if refusal := _bind_user(own, user.dn, password):
                     return refusal
-            return Identity(name, *find_groups(service, self._settings, user, name), entry_id=user.unique_id)
+            return self._identity_of(service, user, name)
 
     def _bind_then_read(self, url: str, typed: str, password: str) -> Identity | Refused:
         with Connection(url, self._settings) as own:
@@ -194,8 +194,11 @@ class LdapProvider:
         found = self._find_user(connection, typed)
         if isinstance(found, Refused):
             return found
-        user, name = found
-        return Identity(name, *find_groups(connection, self._settings, user, name), entry_id=user.unique_id)
+        return self._identity_of(connection, *found)
+
+    def _identity_of(self, connection: Connection, user: Entry, name: str) -> Identity:
+        first_id, *other_ids = user.unique_ids or [""]
+        return Identity(name, *find_groups(connection, self._settings, user, name), first_id, other_ids)
 
     def _find_user(self, connection: Connection, typed: str) -> tuple[Entry, str] | Refused:
         """Returns the entry of an enabled user, and the directory's spelling of the name."""

@@ -16,8 +16,8 @@ from rivven_client.admin import rest
 def clear_refusals(session: CliSession, name: str, output: str) -> None:
     """Clear all nodes' cache of NAME's rejected passwords, so that the password provider is asked again.
 
-    A node remembers a refused password for 15 minutes, even the right one of a locked account. Run this after
-    you have unlocked the account in the directory. NAME may also be the broker's own `bind_dn`.
+    A node holds a refused password back for up to 15 minutes, even the right one of a locked account. Run
+    this after you have unlocked the account in the directory. NAME may also be the broker's own `bind_dn`.
     """
     name = name[len("user:") :] if name.lower().startswith("user:") else name
     found = rest.clear_refusals(session.admin, name)

@@ -17,7 +17,7 @@ STEPS = 30
 
 @pytest.mark.slow
 @pytest.mark.cluster
-@pytest.mark.timeout(840)  # The model forgets no refusal by age.
+@pytest.mark.timeout(840)
 @pytest.mark.parametrize("seed", SEEDS)
 def test_logins_binds_and_rights_on_three_nodes_agree_with_the_model(tmp_path, seed):
     with cluster_scenario(tmp_path) as scenario:

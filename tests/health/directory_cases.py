@@ -3,16 +3,20 @@
 from contextlib import contextmanager
 
 from tests.cli.in_process import Terminal
-from tests.health.stage import proves
+from tests.health.stage import findings_of, proves
 from tests.shipped.plain_logins import PlainLoginBroker
-from tests.shipped.slapd import SERVICE, Slapd
+from tests.shipped.slapd import SERVICE, Slapd, dn_of
 
 
 @contextmanager
 def broker_with_directory(directory):
     """A token of ann makes the broker look her up three times a second."""
     with Slapd(directory / "slapd") as slapd:
-        provider = {"name": "ldap", "settings": slapd.settings(), "recheck_secs": 1}
+        provider = {
+            "name": "ldap",
+            "settings": slapd.settings(user_filter="(!(title=former))"),
+            "recheck_secs": 1,
+        }
         broker = PlainLoginBroker(directory / "broker", extra={"auth": {"password_provider": provider}})
         with broker.unharmed():
             Terminal(broker)("auth token create --name nightly --owner user:ann")
@@ -44,4 +48,29 @@ def directory_is_down(stage):
     slapd.stop()
     stage.see(broker)
     slapd.start()
+    stage.see_gone(broker)
+
+
+@proves("DIRECTORY_USERS_VANISHED")
+def filter_excludes_every_known_user(stage):
+    broker, slapd = stage.shared(broker_with_directory)
+    slapd.replace(dn_of("ann"), title="former")
+    stage.see(broker)
+    slapd.replace(dn_of("ann"), title="present")
+    stage.see_gone(broker)
+
+
+@proves("DIRECTORY_USER_SUSPENDED")
+def user_with_a_role_and_a_token_is_deleted(stage):
+    broker, slapd = stage.shared(broker_with_directory)
+    operator = Terminal(broker)
+    slapd.add_user("lee")
+    operator("role grant producer user:lee")
+    operator("auth token create --name of-lee --owner user:lee")
+    slapd.delete("lee")
+    [finding] = stage.see(broker)
+    assert finding.subject == "user:lee" and "role producer" in finding.text
+    assert "DIRECTORY_USERS_VANISHED" not in {each.code for each in findings_of(broker)}
+    operator("role revoke producer user:lee")
+    operator(f"auth token revoke {finding.text.split()[-1]} --yes")
     stage.see_gone(broker)

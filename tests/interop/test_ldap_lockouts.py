@@ -17,8 +17,9 @@ from tests.conformance.wire import Closed
 from tests.interop import with_confluent as confluent
 from tests.interop.samples import samples
 from tests.shipped.connection import Account
+from tests.shipped.hold_clock import HoldClock
 from tests.shipped.plain_logins import PlainLoginBroker
-from tests.shipped.slapd import GROUPS, HIDDEN, Slapd, dn_of
+from tests.shipped.slapd import GROUPS, HIDDEN, Slapd, account, dn_of
 from tests.shipped.tenants import admin_of
 
 pytestmark = pytest.mark.slow
@@ -42,7 +43,12 @@ def slapd(tmp_path_factory):
 
 
 @pytest.fixture(scope="module")
-def broker(slapd, tmp_path_factory):
+def clock(tmp_path_factory):
+    return HoldClock(tmp_path_factory.mktemp("clock"))
+
+
+@pytest.fixture(scope="module")
+def broker(slapd, clock, tmp_path_factory):
     policies = tmp_path_factory.mktemp("policies")
     (policies / "groups.cedar").write_text(POLICIES)
     # A refusal is not repeated on a second server, here the same one by StartTLS.
@@ -57,7 +63,7 @@ def broker(slapd, tmp_path_factory):
             "authorization": {"super_users": ["User:admin"], **engines},
         },
     )
-    with made.unharmed():
+    with made.patch(clock.patch, after_imports=True).unharmed():
         yield made
 
 
@@ -82,6 +88,47 @@ def test_repeated_typo_costs_one_bind_by_all_ways_and_spellings(broker, slapd):
         broker.until(lambda: broker.logged().count(REPEATED) >= repetitions + 4)
     assert (slapd.binds(dn_of("Tom")), slapd.is_locked("Tom")) == (1, False)
     assert status_of(broker, right) == 200
+
+
+def test_repeated_typo_costs_two_binds_in_15_minutes(broker, slapd, clock):
+    slapd.add_user("tim")
+    for _ in range(16):
+        assert status_of(broker, Account("tim", "a-mistyped-password")) == 401
+        clock.advance(60)
+    assert slapd.binds(dn_of("tim")) == 2
+
+
+def test_right_password_works_within_a_minute_of_a_short_lock(broker, slapd, clock):
+    lars = slapd.add_user("lars")
+    for number in range(3):
+        assert status_of(broker, Account("lars", f"guess-number-{number}")) == 401
+    assert status_of(broker, lars) == 401
+    slapd.unlock("lars")
+    clock.advance(50)
+    assert status_of(broker, lars) == 200
+
+
+FIRST_BIND_OF_ANN_TIMES_OUT = """
+from rivven.ldap.connection import Connection
+from rivven.ldap.entries import TimedOut
+
+def bind(self, dn, password, real=Connection.bind):
+    if dn.startswith("uid=ann,"):
+        Connection.bind = real
+        raise TimedOut("no answer")
+    return real(self, dn, password)
+
+Connection.bind = bind
+"""
+
+
+def test_right_password_works_within_a_minute_of_a_slow_bind_after_a_start(slapd, clock, tmp_path):
+    provider = {"name": "ldap", "settings": slapd.settings(), "timeout_secs": 60}
+    broker = PlainLoginBroker(tmp_path, extra={"auth": {"password_provider": provider}})
+    with broker.patch(clock.patch + FIRST_BIND_OF_ANN_TIMES_OUT, after_imports=True).unharmed():
+        assert [status_of(broker, account("ann")) for _ in range(2)] == [503, 503]
+        clock.advance(50)
+        assert status_of(broker, account("ann")) == 200
 
 
 def test_administrator_clears_the_refusals_after_unlocking_an_account(broker, slapd, operator):

@@ -15,7 +15,7 @@ from tests.interop.samples import samples
 from tests.shipped.cluster import ShippedCluster
 from tests.shipped.connection import Account
 from tests.shipped.plain_logins import PlainLoginBroker
-from tests.shipped.slapd import GROUPS, Slapd, dn_of
+from tests.shipped.slapd import GROUPS, Slapd, account, dn_of
 from tests.shipped.trail import events
 
 pytestmark = pytest.mark.slow
@@ -253,15 +253,64 @@ def test_slip_suspends_tokens_and_roles_and_destroys_none_also_across_an_outage(
         assert produces(broker, as_account(token))
 
 
+def outlast_grace_period(node, slapd, name, **attributes):
+    """Disables a new user, and waits until its token is revoked."""
+    slapd.add_user(name, **attributes)
+    token = token_for(node, name)
+    slapd.disable(name)
+    node.until(lambda: state_of(node, token) == "revoked")
+
+
+def test_user_who_is_missing_for_longer_than_the_grace_period_gets_everything_back(slapd, tmp_path):
+    una = slapd.add_user("una", title="member")
+    extra = auth(slapd, 1, user_filter="(title=member)")
+    with PlainLoginBroker(tmp_path, settings=SETTINGS, extra=extra).unharmed() as broker:
+        Terminal(broker)("role grant admin user:una")
+        token = token_for(broker, "una", una)
+        slapd.replace(dn_of("una"), title="renamed")
+        broker.until(lambda: status_with(broker, token) == 401)
+        outlast_grace_period(broker, slapd, "vic", title="member")
+        slapd.replace(dn_of("una"), title="member")
+        broker.until(lambda: status_with(broker, token) == 200)
+
+
+@pytest.mark.cluster
+@pytest.mark.timeout(300)
+def test_standby_with_other_ids_suspends_also_on_restarted_and_new_nodes_and_ends_nothing(tmp_path):
+    with Slapd(tmp_path / "primary") as primary, Slapd(tmp_path / "standby", primary.pki) as standby:
+        extra = auth(primary, 1, urls=[primary.ldaps, standby.ldaps])
+        with ShippedCluster(tmp_path / "cluster", settings=SETTINGS, extra=extra) as cluster:
+
+            def statuses():
+                return {status_with(cluster[key], token) for key in cluster.running}
+
+            cluster[3].stop()
+            Terminal(cluster[1])("role grant admin user:ann")
+            token = token_for(cluster[1], "ann")
+            Terminal(cluster[2])("authz describe user:ann")
+            primary.stop()
+            cluster.until(lambda: statuses() == {401})
+            outlast_grace_period(cluster[1], standby, "wes")
+            cluster.add(4)
+            for key in (3, 4):
+                cluster.start(key)
+                assert status_with(cluster[key], token) == 401
+                assert web_of(cluster[key]).as_user(account("ann")).get("/v1/users").status == 403
+            primary.start()
+            standby.stop()
+            cluster.until(lambda: statuses() == {200})
+
+
 def test_leaver_loses_tokens_and_roles_for_good_but_a_services_token_goes_on(hasty, slapd):
     pat, operator = slapd.add_user("pat"), Terminal(hasty)
     assert web_of(hasty).post("/v1/users", {"name": "billing"}).status == 201
     operator("role grant admin user:pat user:billing user:not-hired-yet")
     own, of_service = token_for(hasty, "pat", pat), token_for(hasty, "billing", pat)
-    slapd.delete("pat")
+    slapd.disable("pat")
     [event] = hasty.until(lambda: [each for each in events(hasty) if each["action"] == "left-directory"])
     assert event["details"] == {"revoked": [own["info"]["id"]], "memberships": ["user:pat of admin"]}
     assert produces(hasty, as_account(of_service))
+    slapd.delete("pat")
     assert not produces(hasty, slapd.add_user("pat"))
     assert state_of(hasty, own) == "revoked"
     assert produces(hasty, slapd.add_user("not-hired-yet"))

@@ -186,8 +186,10 @@ def _check_answer(answer: object) -> ProviderAnswer:
     with suppress(TypeError):
         groups, deny_only = tuple(answer.groups), tuple(answer.deny_only_groups)
         all_texts = all(isinstance(name, str) and name for name in (answer.name, *groups, *deny_only))
-        if all_texts and not any(isinstance(each, str) for each in (answer.groups, answer.deny_only_groups)):
-            return Identity(answer.name, groups, deny_only, str(answer.entry_id))
+        collections = answer.groups, answer.deny_only_groups, answer.other_entry_ids
+        if all_texts and not any(isinstance(each, str) for each in collections):
+            other_ids = tuple(map(str, answer.other_entry_ids))
+            return Identity(answer.name, groups, deny_only, str(answer.entry_id), other_ids)
     return Unavailable("its Identity needs a name and a collection of groups, all texts that are not empty")
 
 

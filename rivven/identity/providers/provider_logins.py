@@ -87,7 +87,8 @@ class Standing(NamedTuple):
     asked_at: float
     asked_at_ms: int
     deny_only_groups: tuple[str, ...] = ()
-    entry_id: str = ""
+    entry_ids: tuple[str, ...] = ()
+    is_disabled: bool = False
 
 
 class ClusterView(NamedTuple):
@@ -123,7 +124,8 @@ class ProviderLogins:
         self._metrics = metrics
         self._tasks = tasks
         self._secret = secret
-        self._cache_secs = min(section.cache_secs, section.recheck_secs / ROUNDS_PER_RECHECK)
+        self.round_secs = section.recheck_secs / ROUNDS_PER_RECHECK
+        self._cache_secs = min(section.cache_secs, self.round_secs)
         self._correct: OrderedDict[bytes, tuple[str, float]] = OrderedDict()
         """By the hash of name and password: the provider's spelling of the name, and when it was asked."""
         self._accepted_at: OrderedDict[str, float] = OrderedDict()
@@ -144,8 +146,8 @@ class ProviderLogins:
         self._local_names: tuple[int, frozenset[str]] | None = None
         self.on_groups: list[LoginObserver] = []
         """Called with each new statement of a user's groups, the deny-only ones included."""
-        self.on_answer: list[Callable[[Principal, str | None, float], object]] = []
-        """Called with a user, the id of its entry or None for a refusal, and the time of the question."""
+        self.on_answer: list[Callable[[Principal, Sequence[str] | None, bool, float], object]] = []
+        """Called with a user, its ids or None if refused, whether it is disabled, and the time of asking."""
         self._inspections = asyncio.Semaphore(max(1, section.threads // 2))
         """Leaves the rechecks half of the places for lookups, however much administrators ask."""
         self.on_change: list[Callable[[str], object]] = []
@@ -273,6 +275,7 @@ class ProviderLogins:
         answer = await self.calls.check_password(user, password, on_refusal=note_refusal)
         self._metrics.password_provider_answered("login", _outcome_of(answer))
         if isinstance(answer, Identity):
+            self.refused.forget(attempt)
             self._note(answer.name, self._standing_from(answer, *asked))
         else:
             note_refusal(answer)
@@ -326,10 +329,11 @@ class ProviderLogins:
 
     def _standing_from(self, answer: Identity | Refused, asked_at: float, asked_at_ms: int) -> Standing:
         if isinstance(answer, Refused):
-            return Standing(None, asked_at, asked_at_ms)
+            return Standing(None, asked_at, asked_at_ms, is_disabled=answer.is_disabled)
         prefixed = self.section.group_names
+        ids = tuple(filter(None, (answer.entry_id, *answer.other_entry_ids)))
         return Standing(
-            prefixed(answer.groups), asked_at, asked_at_ms, prefixed(answer.deny_only_groups), answer.entry_id
+            prefixed(answer.groups), asked_at, asked_at_ms, prefixed(answer.deny_only_groups), ids
         )
 
     def name_of(self, principal: Principal) -> str | None:
@@ -421,8 +425,9 @@ class ProviderLogins:
         _remember(self._standings, name, standing, self.users_looked_up)
         credential, groups = self._credential_of(name, standing), self.groups_of(standing).all
         if self.name_of(user := Principal(USER, credential.id)):
+            ids = None if standing.groups is None else standing.entry_ids
             for answered in self.on_answer:
-                answered(user, None if standing.groups is None else standing.entry_id, standing.asked_at)
+                answered(user, ids, standing.is_disabled, standing.asked_at)
         if (
             standing.groups is not None
             and len(groups) <= GROUPS_MAX

@@ -20,7 +20,7 @@ from rivven.clock import Clock
 from rivven.cluster.metadata.token_records import Token
 from rivven.identity.authenticator import PROVIDER
 from rivven.identity.password_provider import Unavailable
-from rivven.identity.providers.provider_logins import ROUNDS_PER_RECHECK, ProviderLogins
+from rivven.identity.providers.provider_logins import ProviderLogins
 from rivven.identity.removed_principal_cleanup import DepartureService
 from rivven.identity.sessions import Sessions
 from rivven.identity.tokens.token_service import TokenService
@@ -56,7 +56,7 @@ class ProviderRechecks:
 
     async def run(self) -> None:
         """Runs rounds until it is cancelled."""
-        interval = self._logins.section.recheck_secs / ROUNDS_PER_RECHECK
+        interval = self._logins.round_secs
         while True:
             began = self._clock.monotonic()
             await self.check_all()
@@ -92,7 +92,8 @@ class ProviderRechecks:
             )
         # A change is announced at once, unless the former standing was forgotten.
         self._sessions.recheck_soon("")
-        self._departures.round_ended(lambda user: self._is_watched(user, users))
+        looked_up = [f"User:{logins.section.principal_name(name)}" for name in users]
+        self._departures.round_ended(looked_up, lambda user: self._is_watched(user, users))
 
     def _find_users(self) -> set[str]:
         """Returns the users to look up, in the provider's spelling."""

@@ -5,7 +5,9 @@ Clients repeat a wrong password many times a minute, and a directory counts each
 - An entry is a keyed hash of name and password. Only this process has the key, and nothing is stored.
 - Spellings of a name that differ in case or spaces share their entries only if the provider says that they
   share an account. Otherwise a refusal of the unknown `Ann` would keep `ann` out. Clearing finds them all.
-- An entry ends only by age, or when an administrator clears it. So no flood can push one out.
+- The first hold is short, because a slow bind or a locked account fails a right password too. Each further
+  hold is long, so a wrong password is sent at most twice in any 15 minutes.
+- An entry ends only by age, by a login, or when an administrator clears it. So no flood can push one out.
 - Once half of the room is taken, each address gets only a little of the rest.
 """
 
@@ -18,8 +20,14 @@ from typing import NamedTuple
 
 from rivven.identity.external_principal_names import fold_name
 
+FIRST_HOLD_SECS = 45
+"""How long a password is not sent to the provider after its first failure."""
+
 REFUSAL_SECS = 15 * 60
-"""How long a refused password is not sent to the provider again. A repetition does not prolong that."""
+"""The same after each further failure. A repetition during a hold does not prolong it."""
+
+KEPT_SECS = 2 * REFUSAL_SECS
+"""An entry outlasts its hold, so that a client which never gives up gets no second short one."""
 
 REFUSALS_MAX = 40_000
 """Pool (Workers): refused passwords that a node remembers. Refusal: the password provider is asked each time.
@@ -39,6 +47,7 @@ class Attempt(NamedTuple):
 
 class _Refusal(NamedTuple):
     at: float
+    hold_secs: float
     peer: str
     was_answered: bool
 
@@ -60,18 +69,28 @@ class RefusedPasswords:
         return Attempt(name, self._hash(b"password" + account, password))
 
     def __contains__(self, attempt: Attempt) -> bool:
+        """Whether the password is held back now."""
         self._drop_expired()
-        return attempt in self._refusals
+        refusal = self._refusals.get(attempt)
+        return refusal is not None and self._monotonic() - refusal.at < refusal.hold_secs
 
     def was_answered(self, attempt: Attempt) -> bool:
         """Whether the provider has refused a remembered password, or has only stayed silent about it."""
         return self._refusals[attempt].was_answered
 
     def remember(self, attempt: Attempt, peer: str, *, was_answered: bool = True) -> None:
-        if attempt in self or not self._has_room_for(peer):
+        if attempt in self:
             return
-        self._refusals[attempt] = _Refusal(self._monotonic(), peer, was_answered)
-        self._count_of_peer[peer] += 1
+        if earlier := self._refusals.pop(attempt, None):
+            self._refusals[attempt] = _Refusal(self._monotonic(), REFUSAL_SECS, earlier.peer, was_answered)
+        elif self._has_room_for(peer):
+            self._refusals[attempt] = _Refusal(self._monotonic(), FIRST_HOLD_SECS, peer, was_answered)
+            self._count_of_peer[peer] += 1
+
+    def forget(self, attempt: Attempt) -> None:
+        """Notes that the provider has accepted the password, so that its next hold is short again."""
+        if attempt in self._refusals:
+            self._drop(attempt)
 
     def clear(self, user: str) -> int:
         """Forgets the refused passwords of a name, and returns their number."""
@@ -94,7 +113,7 @@ class RefusedPasswords:
         now = self._monotonic()
         while self._refusals:
             attempt, refusal = next(iter(self._refusals.items()))
-            if now - refusal.at < REFUSAL_SECS:
+            if now - refusal.at < KEPT_SECS:
                 return
             self._drop(attempt)
 

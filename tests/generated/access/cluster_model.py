@@ -1,7 +1,7 @@
 """What the manual promises for a directory's users on three nodes. It knows nothing of the broker's code.
 
 The pages are docs/secure/ldap.md, docs/reference/ldap.md and docs/reference/authentication.md. The nodes
-cache no correct password, and a history is shorter than the 15 minutes for which they remember a refusal.
+cache no correct password, and a history is shorter than the 15 minutes of a password's second hold.
 """
 
 from __future__ import annotations
@@ -53,17 +53,25 @@ class ClusterModel:
         self.local_groups: set[str] = set()
         self.refused: set[tuple[int, str, str]] = set()
         """The node, the user and the password of each refusal that is remembered."""
+        self.held_until: dict[tuple[int, str, str], int] = {}
+        self.minute = 0
+
+    def is_held(self, attempt):
+        return attempt in self.refused and self.minute < self.held_until[attempt]
 
     def log_in(self, node, name, password):
         """The outcome is the same for each spelling of the name, and for each way in."""
         person = self.people[name]
-        if person.is_disabled or (node, name, password) in self.refused:
+        attempt = node, name, password
+        if person.is_disabled or self.is_held(attempt):
             return Outcome(is_accepted=False, binds=0)
         if password == person.password and not person.is_locked:
             person.failures = 0
+            self.refused.discard(attempt)
             return Outcome(is_accepted=True, binds=1)
         person.failures += 1
-        self.refused.add((node, name, password))
+        self.held_until[attempt] = self.minute + (15 if attempt in self.refused else 1)
+        self.refused.add(attempt)
         return Outcome(is_accepted=False, binds=1)
 
     def clear_refusals(self, name):

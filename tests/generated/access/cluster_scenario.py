@@ -28,6 +28,7 @@ from tests.generated.driver import Scenario, step
 from tests.shipped import slapd
 from tests.shipped.cluster import ShippedCluster
 from tests.shipped.connection import Account
+from tests.shipped.hold_clock import HoldClock
 from tests.shipped.plain_logins import MECHANISMS
 
 _KAFKA = "Kafka"
@@ -54,9 +55,10 @@ class Running(NamedTuple):
 
 
 class ClusterScenario(Scenario):
-    def __init__(self, cluster, directory):
+    def __init__(self, cluster, directory, clock):
         super().__init__()
         self.cluster, self.directory = cluster, directory
+        self.clock = clock
         self.model = ClusterModel()
         self.running: dict[str, Running] = {}
         self.tokens: dict[str, str] = {}
@@ -100,7 +102,7 @@ class ClusterScenario(Scenario):
     def predicted(self, node, name, password):
         """Yields whether a login must be accepted, and afterwards compares the directory with the model."""
         person, before = self.model.people[name], self.directory.binds(slapd.dn_of(name))
-        was_remembered = (node, name, password) in self.model.refused
+        was_remembered = self.model.is_held((node, name, password))
         outcome = self.model.log_in(node, name, password)
         self.note(f"node {node}: {name} with {password}: {outcome}")
         yield outcome.is_accepted
@@ -128,6 +130,13 @@ class ClusterScenario(Scenario):
         password = self.pick_wrong_password(name)
         for node in NODES * 2:
             self.mistype(node, name, password)
+
+    @step(2)
+    def let_a_minute_pass(self):
+        self.require(self.model.minute < 14)
+        self.note("a minute passes")
+        self.model.minute += 1
+        self.clock.advance(60)
 
     @step(1)
     def guess(self):
@@ -350,9 +359,10 @@ def cluster_scenario(folder):
         provider |= {"timeout_secs": 60, "cache_secs": 0, "recheck_secs": 1.5}
         auth = {"mechanism": MECHANISMS, "password_provider": provider, "removal_grace_secs": 3600}
         settings = {"connection.failed.authentication.delay.ms": 0}
-        with (
-            ShippedCluster(folder / "cluster", settings=settings, extra={"auth": auth}) as cluster,
-            closing(ClusterScenario(cluster, directory)) as scenario,
-        ):
+        cluster = ShippedCluster(folder / "cluster", settings=settings, extra={"auth": auth})
+        clock = HoldClock(folder)
+        for node in NODES:
+            cluster[node].patch(clock.patch, after_imports=True)
+        with cluster, closing(ClusterScenario(cluster, directory, clock)) as scenario:
             scenario.furnish()
             yield scenario

@@ -7,12 +7,14 @@ import pytest
 
 from rivven.cluster.metadata.image import MetadataImage
 from rivven.cluster.metadata.roles import RoleGranted, RoleRevoked, Roles
-from rivven.identity.removed_principals import Leavers, StoredNames
+from rivven.identity.removed_principals import Departure, Leavers, StoredNames
 from tests.seeds import seeds
 
 SEEDS = seeds(40)
 NAME, GRACE = "User:ann", 60
 OF_LEAVER, OF_NEWCOMER = ("admin", NAME), ("clerk", NAME)
+DISABLED = "disabled"
+LOST = {"file": "ended", "provider": "suspended"}
 SOURCES = pytest.mark.parametrize("source", ["file", "provider"])
 
 
@@ -44,12 +46,23 @@ class Cluster:
         self.offsets[node] = self.random.uniform(-1e6, 1e6)
         stored = msgspec.json.decode(self.disks[node], type=StoredNames)
         self.running[node] = Leavers(stored, GRACE, self.now + self.offsets[node])
+        self.learn(node, is_starting=True)
         self.read(node, self.entry)
 
+    def learn(self, node, is_starting=False):
+        others = [each for key, each in self.running.items() if key != node]
+        sent = msgspec.json.encode([told for each in others for told in each.shared_departures()])
+        told = msgspec.json.decode(sent, type=list[Departure])
+        self.running[node].learn(told, self.image, lambda _name: is_starting)
+        if is_starting:
+            self.running[node].learn_revocations(told)
+
     def read(self, node, entry):
-        found = {NAME: entry and frozenset([entry])}
+        found = {NAME: None if entry in (None, DISABLED) else frozenset(entry.split("+"))}
         leavers, now = self.running[node], self.now + self.offsets[node]
-        leavers.observe(self.source, found, self.image, now, alone=self.size == 1)
+        leavers.observe(
+            self.source, found, self.image, now, alone=self.size == 1, is_disabled=entry == DISABLED
+        )
         self.save(node)
 
     def read_everywhere(self):
@@ -61,6 +74,8 @@ class Cluster:
 
     def ask(self, node):
         leavers = self.running[node]
+        self.learn(node)
+        leavers.forget_entries_without_grants()
         for departure in leavers.open_questions():
             views = [(key, each.view(self.source, NAME)) for key, each in self.running.items() if key != node]
             verdict = leavers.decide(departure, views, node, self.size)
@@ -95,7 +110,20 @@ class Cluster:
             self.read_everywhere()
             for node in self.running:
                 self.ask(node)
-        assert [each.departures for each in self.running.values()] == [[]] * self.size
+        may_last = self.source == "provider" and self.entry not in ("first", DISABLED)
+        for each in self.running.values():
+            assert each.departures == (each.shared_departures() if may_last else [])
+
+    def state_of(self, membership):
+        """All nodes must agree."""
+        [counts] = {self.counts_on(node, membership) for node in self.running}
+        if not self.has(membership):
+            return "ended"
+        return "valid" if counts else "suspended"
+
+    def change_to(self, entry):
+        self.entry = entry
+        self.calm_down()
 
 
 @SOURCES
@@ -117,7 +145,7 @@ def test_replaced_entry_of_a_provider_inherits_nothing_whichever_nodes_were_stop
     for _ in range(200):
         cluster.churn(lambda _node: "newcomer")
     cluster.calm_down()
-    assert not cluster.has(OF_LEAVER)
+    assert cluster.state_of(OF_LEAVER) == "suspended"
 
 
 @pytest.mark.parametrize("seed", SEEDS)
@@ -129,7 +157,7 @@ def test_nodes_that_never_knew_a_providers_leaver_do_not_overrule_one_that_saw_i
         cluster.disks[node] = b"{}"
         cluster.start(node)
     cluster.calm_down()
-    assert not cluster.has(OF_LEAVER)
+    assert cluster.state_of(OF_LEAVER) == "suspended"
 
 
 @pytest.mark.parametrize("seed", SEEDS)
@@ -175,7 +203,8 @@ def test_leaver_stays_gone_whichever_minority_was_stopped_and_a_newcomer_keeps_i
         cluster.churn(lambda _node: "newcomer")
         assert not any(cluster.counts_on(node, OF_LEAVER) for node in cluster.running)
     cluster.calm_down()
-    assert (cluster.has(OF_LEAVER), cluster.has(OF_NEWCOMER)) == (False, True)
+    assert cluster.state_of(OF_LEAVER) == LOST[source]
+    assert cluster.state_of(OF_NEWCOMER) == "valid"
 
 
 @SOURCES
@@ -189,4 +218,55 @@ def test_only_a_majority_that_saw_no_absence_overrules_one(seed, source):
     cluster.calm_down()
     # A node asks its provider only now and then, so it is no witness against an absence.
     is_overruled = source == "file" and 2 * len(saw_absence) < cluster.size
-    assert cluster.has(OF_LEAVER) is is_overruled
+    assert cluster.state_of(OF_LEAVER) == ("valid" if is_overruled else LOST[source])
+
+
+@pytest.mark.parametrize("fault", [None, "standby"])
+@pytest.mark.parametrize("seed", SEEDS)
+def test_missing_entry_is_suspended_also_on_replaced_nodes_until_it_returns(seed, fault):
+    cluster = Cluster(seed, "provider")
+    cluster.change_to(fault)
+    for node in range(cluster.size) if cluster.size > 1 else ():
+        cluster.disks[node] = b"{}"
+        cluster.start(node)
+    for _ in range(100):
+        assert not any(cluster.counts_on(node, OF_LEAVER) for node in cluster.running)
+        cluster.churn(lambda _node: cluster.random.choice([None, "standby"]))
+    cluster.change_to("first+added id")
+    assert cluster.state_of(OF_LEAVER) == "valid"
+
+
+@pytest.mark.parametrize("seed", SEEDS)
+def test_grace_period_of_a_missing_entry_begins_when_it_is_seen_disabled(seed):
+    cluster = Cluster(seed, "provider")
+    cluster.change_to(None)
+    cluster.now += 2 * GRACE
+    cluster.entry = DISABLED
+    cluster.read_everywhere()
+    cluster.ask(0)
+    assert cluster.state_of(OF_LEAVER) == "suspended"
+    cluster.calm_down()
+    assert cluster.state_of(OF_LEAVER) == "ended"
+
+
+@pytest.mark.parametrize("seed", SEEDS)
+def test_third_entry_of_a_name_inherits_from_neither_and_the_second_gets_only_its_own_back(seed):
+    cluster = Cluster(seed, "provider")
+    cluster.change_to("second")
+    cluster.grant(OF_NEWCOMER)
+    for entry, state in ("third", "suspended"), ("second", "valid"):
+        cluster.change_to(entry)
+        assert (cluster.state_of(OF_LEAVER), cluster.state_of(OF_NEWCOMER)) == ("suspended", state)
+
+
+@pytest.mark.parametrize("seed", SEEDS)
+def test_role_that_a_namesake_is_granted_anew_counts_also_on_nodes_that_were_stopped(seed):
+    cluster = Cluster(seed, "provider")
+    cluster.change_to("newcomer")
+    for node in cluster.random.sample(range(cluster.size), cluster.size // 2):
+        del cluster.running[node]
+    for node, leavers in cluster.running.items():
+        leavers.forget_memberships([OF_LEAVER])
+        cluster.ask(node)
+    cluster.calm_down()
+    assert cluster.state_of(OF_LEAVER) == "valid"

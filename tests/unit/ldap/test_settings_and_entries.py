@@ -102,6 +102,11 @@ def test_entry_with_several_names_has_the_one_in_its_dn():
     assert own_name(entry("cn=Ann Lee,o=x", uid="annie ann"), "uid") is None
 
 
+def test_entry_keeps_its_first_id_when_the_server_adds_another_kind():
+    [old] = Entry("uid=ann", {"nsUniqueId": [b"1"]}).unique_ids
+    assert old in Entry("uid=ann", {"nsUniqueId": [b"1"], "entryUUID": [b"2"]}).unique_ids
+
+
 def test_dns_are_compared_by_their_parts():
     assert is_below("CN=a, OU=Groups,O=X", "ou=groups,o=x")
     assert not is_below(r"cn=a\,ou=groups,o=x", "ou=groups,o=x")

@@ -147,6 +147,17 @@ async def test_unanswered_password_is_held_back_unless_the_user_has_last_logged_
         logins.calls.close()
 
 
+@pytest.mark.parametrize("failure", [Refused("locked"), Unavailable("slow", password_was_tried=True)])
+async def test_right_password_works_within_a_minute_of_each_single_failure(failure):
+    logins, calls, clock = make_logins(cache_secs=0)
+    for _ in range(2):
+        calls.answer = failure
+        assert isinstance(await logins.verify("ann", "right", HERE), Rejected)
+        calls.answer = Identity("ann")
+        clock.ms += 50_000
+        assert not isinstance(await logins.verify("ann", "right", HERE), Rejected)
+
+
 async def test_refusal_that_comes_after_the_time_out_is_remembered():
     logins, _, _ = make_logins()
     answered = threading.Event()
@@ -210,7 +221,10 @@ async def test_leavers_lose_their_sessions_although_there_are_more_than_the_cach
         credentials.append((await logins.verify(name, "right", HERE)).credential)
     calls.answer = Refused("gone")
     sessions = SimpleNamespace(all=lambda: [SimpleNamespace(credentials=credentials)], recheck_soon=str)
-    tokens, departures = SimpleNamespace(all=list), SimpleNamespace(users_to_look_up=set, round_ended=str)
+    tokens, departures = (
+        SimpleNamespace(all=list),
+        SimpleNamespace(users_to_look_up=set, round_ended=lambda *_: None),
+    )
     await ProviderRechecks(logins, sessions, tokens, departures, list, clock, Metrics()).check_all()
     assert all(map(logins.no_longer_valid, credentials))
 
@@ -222,7 +236,9 @@ async def recheck_owner(has_installed_mechanisms=False, **token):
     store.make(owner=Principal("User", "ann"), local_owner=False, **token)
     sessions, tokens = SimpleNamespace(all=list, recheck_soon=str), SimpleNamespace(all=store.tokens.values)
     departures = SimpleNamespace(
-        users_to_look_up=set, round_ended=str, assume_provided=lambda owner, _ids: assumed.append(owner)
+        users_to_look_up=set,
+        round_ended=lambda *_: None,
+        assume_provided=lambda owner, _ids: assumed.append(owner),
     )
     await ProviderRechecks(
         logins,

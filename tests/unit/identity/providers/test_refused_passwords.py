@@ -1,7 +1,7 @@
 """The memory of refused passwords: its age, its bound, and what it holds."""
 
 from rivven.identity.providers import refused_passwords
-from rivven.identity.providers.refused_passwords import REFUSAL_SECS, RefusedPasswords
+from rivven.identity.providers.refused_passwords import KEPT_SECS, RefusedPasswords
 from tests.unit.clock import ManualClock
 
 HERE, THERE = "10.0.0.1", "10.0.0.2"
@@ -12,15 +12,15 @@ def make_memory(secret=b"key", ignores_case=True):
     return RefusedPasswords(clock.monotonic, secret, ignores_case=ignores_case), clock
 
 
-def test_refusal_lasts_15_minutes_however_often_it_is_repeated():
+def test_repeated_password_is_sent_again_within_a_minute_and_then_every_15_minutes():
     memory, clock = make_memory()
-    attempt = memory.attempt_of("ann", "wrong")
-    memory.remember(attempt, HERE)
-    clock.ms += 15 * 60_000 - 1000
-    memory.remember(attempt, HERE)
-    assert attempt in memory
-    clock.ms += 1000
-    assert attempt not in memory
+    attempt, sent_at = memory.attempt_of("ann", "wrong"), []
+    for second in range(3600):
+        if attempt not in memory:
+            sent_at.append(second)
+        memory.remember(attempt, HERE)
+        clock.ms += 1000
+    assert sent_at == [0, 45, 945, 1845, 2745]
 
 
 def test_spellings_of_a_name_share_an_entry_and_those_of_a_password_do_not():
@@ -55,7 +55,7 @@ def test_flood_pushes_nothing_out_and_leaves_room_for_other_addresses(monkeypatc
     for number, attempt in enumerate(flood):
         memory.remember(attempt, f"address {number}")
     assert sum(attempt in memory for attempt in (before, after, *flood)) == 1000
-    clock.ms += REFUSAL_SECS * 1000
+    clock.ms += KEPT_SECS * 1000
     memory.remember(before, HERE)
     assert before in memory
 

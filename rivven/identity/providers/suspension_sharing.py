@@ -1,0 +1,56 @@
+"""Lets a node learn whom the others have suspended. A directory cannot say who used to have a name."""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from collections.abc import Callable, Collection
+from itertools import chain, count
+
+from rivven.cluster.questions import Question, Questions, Replies
+from rivven.identity.removed_principal_cleanup import DepartureService
+from rivven.identity.removed_principals import Departure
+
+_log = logging.getLogger("rivven.auth")
+
+_RETRY_SECS = 0.25
+_ATTEMPTS_PER_WARNING = 40
+
+
+class ListSuspensions(Question[list[Departure]], tag="suspensions"):
+    """Asks for the departures of the provider's entries that have an id."""
+
+    known_from = "0.9.0"
+    seconds = 2.0
+
+
+class SuspensionSharing:
+    """Asks the other nodes, on the event loop."""
+
+    def __init__(self, departures: DepartureService, questions: Questions) -> None:
+        self._departures = departures
+        self._questions = questions
+
+    async def catch_up(self, find_voters: Callable[[], Collection[int]]) -> None:
+        """Returns once most voters have answered. A start needs that many to run anyway."""
+        for attempt in count(1):
+            replies = await self._ask(is_starting=True)
+            voters = set(find_voters())
+            silent = voters.difference(replies.answers, replies.absent("too_old"))
+            if 2 * len(silent) < len(voters):
+                return
+            if attempt % _ATTEMPTS_PER_WARNING == 0:
+                _log.warning("waiting for nodes %s to say which users are suspended", sorted(silent))
+            await asyncio.sleep(_RETRY_SECS)
+
+    async def run(self, interval_secs: float) -> None:
+        """Goes on asking, because a user can come and go between two of this node's lookups."""
+        while True:
+            await asyncio.sleep(interval_secs)
+            await self._ask(is_starting=False)
+
+    async def _ask(self, *, is_starting: bool) -> Replies[list[Departure]]:
+        replies = await self._questions.ask_all(ListSuspensions())
+        lists = (each for node, each in replies.answers.items() if node != self._questions.node_id)
+        self._departures.learn(list(chain.from_iterable(lists)), is_starting=is_starting)
+        return replies
