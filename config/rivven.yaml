@@ -166,7 +166,8 @@ auth:
   # changes.
   # users_file: /etc/rivven/users.yaml
   # How long the tokens and memberships of a user or role that has left its file or the password
-  # provider stay suspended, before they are permanently revoked.
+  # provider stay suspended, before they are permanently revoked. If the provider gives its entries ids,
+  # as LDAP does, this applies only to disabled users.
   removal_grace_secs: 300
   # SCRAM-SHA-256 and SCRAM-SHA-512.
   scram:
