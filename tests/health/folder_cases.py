@@ -13,9 +13,9 @@ from tests.shipped.plain_logins import PlainLoginBroker
 FULL_AT_WILL = """
 import os
 from rivven.remote import probe
-from rivven.remote.folder.objects import FolderFiles
+from rivven.remote.folder.files import OsFolderFiles, Space
 from rivven_shared import backup_findings
-FolderFiles.space = lambda files: (0 if os.path.exists("full") else 1 << 40, 1 << 40)
+OsFolderFiles.space = lambda files: Space(0 if os.path.exists("full") else 1 << 40, 1 << 40)
 probe.AGAIN_SECONDS = 0.5
 backup_findings.LATE_SECONDS = 3
 """
