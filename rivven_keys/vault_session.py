@@ -297,7 +297,8 @@ class VaultSession:
         path = f"auth/{auth.mount or auth.method}/login"
         refused = f"{path}: the login was refused"
         resting = (
-            f"{refused}; this secret id is sent again after {PAUSE_SECONDS / 60:g} minutes, a new one at once"
+            f"{refused}; a running process sends this secret id again after {PAUSE_SECONDS / 60:g} minutes,"
+            " a new one at once"
         )
         if lockable is not None and LOGINS.is_held(lockable):
             raise KeyRefused(resting)

@@ -45,8 +45,14 @@ from rivven.keys.key_store import KeyStore, StoredTopic
 from rivven.keys.keyring_file import keyring_path
 from rivven.keys.loaded_topic_keys import CALLS_MAX
 from rivven.keys.loader import load_provider
-from rivven.keys.login_turns import AccountAtRisk, LoginTurns, installed_login, lockable_logins
-from rivven.keys.metered_provider import OPERATIONS, ObservedProvider
+from rivven.keys.login_turns import (
+    AccountAtRisk,
+    LoginTurns,
+    installed_login,
+    lockable_logins,
+    note_login_by_calls,
+)
+from rivven.keys.metered_provider import ObservedProvider
 from rivven.keys.secrets import Secrets
 from rivven.keys.shredding.files import ErasureFiles
 from rivven.keys.shredding.record import MalformedErasure
@@ -329,15 +335,8 @@ def _open_at_provider(config: Config, order: KeyCheckOrder) -> KeyCheckResult:
         provider.log_out()
         provider.close()
     if login is not None:
-        _note_login_by_calls(login, provider)
+        note_login_by_calls(login, provider)
     return result
-
-
-def _note_login_by_calls(login: Login, provider: ObservedProvider) -> None:
-    if any(provider.calls(operation, "ok") for operation in OPERATIONS):
-        LOGINS.note(login, refused=False)
-    elif any(provider.calls(operation, "refused") for operation in OPERATIONS):
-        LOGINS.note(login, refused=True)
 
 
 def _remedy_for(error: KeyProviderError) -> str:

@@ -29,7 +29,8 @@ from rivven.cluster.node_reports import LoginReport, ReportLogins
 from rivven.cluster.questions import Questions
 from rivven.config.secrets import SecretReference
 from rivven.config.storage import BUILT_IN_SOURCES, EncryptionConfig
-from rivven_keys.logins import SHORT_MARK, Attempt, Login, Logins, approle_login, digest, token_login
+from rivven.keys.metered_provider import OPERATIONS, ObservedProvider
+from rivven_keys.logins import LOGINS, SHORT_MARK, Attempt, Login, Logins, approle_login, digest, token_login
 from rivven_keys.settings import Pkcs11Settings, VaultSettings
 
 REFUSALS_IN_A_ROW: Final = 2
@@ -142,6 +143,14 @@ def installed_login(settings: EncryptionConfig) -> Login | None:
     if settings.key_source in BUILT_IN_SOURCES:
         return None
     return Login(digest(settings.key_source), digest(*_values_of(settings.options))[:SHORT_MARK])
+
+
+def note_login_by_calls(login: Login, provider: ObservedProvider) -> None:
+    """Records the login of a provider from a package, which counts as refused if no call has succeeded."""
+    if any(provider.calls(operation, "ok") for operation in OPERATIONS):
+        LOGINS.note(login, refused=False)
+    elif any(provider.calls(operation, "refused") for operation in OPERATIONS):
+        LOGINS.note(login, refused=True)
 
 
 def _values_of(option: object) -> Iterator[object]:

@@ -75,6 +75,28 @@ def test_ended_secret_id_is_sent_once_and_a_new_one_starts_the_broker(bao, tmp_p
         site.assert_survives_a_crash()
 
 
+def fail_to_start(broker, times):
+    for _ in range(times):
+        broker.spawn()
+        assert broker.wait() == Exit.KEYS
+
+
+def test_restarts_with_an_ended_secret_id_do_not_lock_the_role(bao, tmp_path):
+    role = Role(bao, tmp_path, "restarted")
+    role.lock_after(2)
+    with KeySite(tmp_path, role.provider("restarted")) as site:
+        site.create("orders")
+        site.broker.stop()
+        role.end()
+        fail_to_start(site.broker, 3)
+        [marks] = tmp_path.rglob("login-refused")
+        assert str(marks) in site.broker.logged()
+        role.renew()
+        site.broker.start()
+        site.assert_all_records_are_there()
+        assert not marks.exists()
+
+
 def test_withdrawn_key_of_a_tenant_blocks_only_the_restart_that_loses_it(bao, tmp_path):
     role = Role(bao, tmp_path, "own", "kek-of-acme")
     with KeySite(tmp_path, role.provider("own")) as site:
@@ -172,3 +194,10 @@ def test_provider_from_a_package_gets_a_refused_password_once(tmp_path, monkeypa
         assert (info.parent / "refusals").read_text() == "."
         password.write_text("right")
         assert checked(site.broker)[1]["verdict"] == "would_start"
+
+        site.broker.stop()
+        password.write_text("wrong")
+        fail_to_start(site.broker, 2)
+        assert (info.parent / "refusals").read_text() == ".."
+        password.write_text("right")
+        site.broker.start()

@@ -33,6 +33,7 @@ from rivven.keys.keyring_file import keyring_path, open_keyring
 from rivven.keys.loaded_topic_keys import TracesOf
 from rivven.keys.loader import load_provider
 from rivven.keys.metered_provider import OPERATIONS, OUTCOMES, ObservedProvider
+from rivven.keys.refused_start import clear_refused_logins, mark_refused_logins, require_untried_login
 from rivven.keys.secrets import PLAIN_FILES, Secrets
 from rivven.keys.shredding.files import ErasureFiles
 from rivven.keys.shredding.signing import ErasureSigning
@@ -195,6 +196,7 @@ async def open_encryption(
     settings = config.storage.encryption
     settings = settings.model_copy(update={"key_directory": settings.key_directory_of(config.data_dir)})
     data_dir = str(config.data_dir)
+    await asyncio.to_thread(require_untried_login, settings)
     try:
         provider = await asyncio.to_thread(load_provider, settings, config.data_dir)
     except UnknownExtension as error:
@@ -221,8 +223,11 @@ async def open_encryption(
     except KeyProviderError as error:
         if opened is not None:
             opened.store.close()
+        failure = key_provider_failure(settings, error)
+        await asyncio.to_thread(mark_refused_logins, settings, provider, failure)
         provider.close()
-        raise key_provider_failure(settings, error) from None
+        raise failure from None
+    await asyncio.to_thread(clear_refused_logins, settings)
     _log.info("keys: provider %s, metadata key under %s", provider.name, opened.metadata_key.kek_id)
     copies = StoreCopies(config.storage.remote)
     return Encryption(settings, opened, secrets, topic_keys, files, journal_was_sealed=marked, copies=copies)
