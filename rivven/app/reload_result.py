@@ -59,7 +59,7 @@ def request_reload(pid: int, seconds: float) -> ReloadAnswer:
 
     Raises OSError, also after `seconds` without answer.
     """
-    owner = os.stat(f"/proc/{pid}").st_uid
+    owner = _owner_of(pid)
     with socket.socket(socket.AF_UNIX, socket.SOCK_SEQPACKET) as listener:
         listener.settimeout(seconds)
         try:
@@ -78,6 +78,15 @@ def request_reload(pid: int, seconds: float) -> ReloadAnswer:
                         restart = found.restart
                     awaited += found.further - 1
     return ReloadAnswer(list(dict.fromkeys(refused)), restart=restart)
+
+
+def _owner_of(pid: int) -> int:
+    try:
+        return os.stat(f"/proc/{pid}").st_uid
+    except FileNotFoundError:
+        # With ProtectProc, systemd hides the broker even from its own unit's ExecReload, which has its user.
+        # The signal shows whether the process exists.
+        return os.geteuid()
 
 
 def _reload_socket_address(pid: int) -> str:

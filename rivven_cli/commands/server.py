@@ -263,7 +263,7 @@ def reload(pid: int, output: str) -> None:
         raise CommandFailed(
             f"process {pid} has not answered in {RELOAD_SECONDS} s", hint, Exit.TIMEOUT
         ) from None
-    except FileNotFoundError:
+    except ProcessLookupError:
         raise CommandFailed(f"there is no process {pid}", "", Exit.NOT_FOUND) from None
     except OSError as error:
         hint = "run one reload at a time, as root or as the broker's user"

@@ -16,6 +16,8 @@ from pathlib import Path
 _ALLOW, _ERRNO, _EQUAL = 0x7FFF0000, 0x00050000, 4
 _NEW_MOUNTS, _PRIVATE_BELOW = 0x20000, 0x44000
 _FOLLOWING_BELOW, _BIND_BELOW, _REMOUNT_READ_ONLY = 0x84000, 0x5000, 0x1021
+_NEW_USERS, _SET_DUMPABLE = 0x10000000, 4
+_PROTECTED = {"full": ["/etc"], "strict": ["/", "/etc", "/var/lib", "/srv", "/mnt", "/mnt/backup"]}
 
 
 def values(unit, key):
@@ -61,22 +63,42 @@ def confine(unit):
     assert seccomp.seccomp_load(rules) == 0
 
 
-def protect_system(writable):
-    """As `ProtectSystem=strict`, for the folders that a host of the root sandbox may write. It needs root."""
-    libc = ctypes.CDLL(None, use_errno=True)
-
-    def mount(source, target, flags):
-        if libc.mount(os.fsencode(source), os.fsencode(target), None, flags, None):
-            raise OSError(ctypes.get_errno(), os.strerror(ctypes.get_errno()), target)
-
-    assert libc.unshare(_NEW_MOUNTS) == 0
-    mount("", "/", _FOLLOWING_BELOW)
+def protect_system(level, writable):
+    """As `ProtectSystem`, for the folders that a host of the root sandbox may write. It needs root."""
+    _unshare_mounts()
     for folder in writable:
-        mount(folder, folder, _BIND_BELOW)
-    for folder in ("/", "/etc", "/var/lib", "/srv", "/mnt", "/mnt/backup"):
+        _mount(folder, folder, _BIND_BELOW)
+    for folder in _PROTECTED[level]:
         allowed = any(Path(folder).is_relative_to(each) for each in writable)
         if not allowed and _is_mounted(folder):
-            mount("", folder, _REMOUNT_READ_ONLY)
+            _mount("", folder, _REMOUNT_READ_ONLY)
+
+
+def hide_other_processes():
+    """As `ProtectProc=invisible`. It needs root."""
+    _unshare_mounts()
+    _mount("proc", "/proc", 0, b"proc", b"hidepid=invisible")
+
+
+def enter_user_namespace():
+    """As `PrivateUsers`, which gives each of a unit's commands a namespace of its own."""
+    libc, user, group = ctypes.CDLL(None), os.geteuid(), os.getegid()
+    assert libc.prctl(_SET_DUMPABLE, 1, 0, 0, 0) == 0  # After a change of user, /proc/self is root's.
+    assert libc.unshare(_NEW_USERS) == 0
+    Path("/proc/self/setgroups").write_text("deny")
+    Path("/proc/self/uid_map").write_text(f"{user} {user} 1")
+    Path("/proc/self/gid_map").write_text(f"{group} {group} 1")
+
+
+def _unshare_mounts():
+    assert ctypes.CDLL(None).unshare(_NEW_MOUNTS) == 0
+    _mount("", "/", _FOLLOWING_BELOW)
+
+
+def _mount(source, target, flags, kind=None, options=None):
+    libc = ctypes.CDLL(None, use_errno=True)
+    if libc.mount(os.fsencode(source), os.fsencode(target), kind, flags, options):
+        raise OSError(ctypes.get_errno(), os.strerror(ctypes.get_errno()), target)
 
 
 def _is_mounted(folder):

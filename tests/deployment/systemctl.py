@@ -91,6 +91,8 @@ def restart(options):
 def reload(_):
     if state() != "active":
         return "rivven.service is not active, cannot reload."
+    if values("ProtectProc")[-1:] == ["invisible"]:
+        CONFINEMENT["hide_other_processes"]()
     return "Job for rivven.service failed." if spawn("ExecReload").wait(90) else 0
 
 
@@ -173,7 +175,7 @@ def run_service():
         for word in words("ReadWritePaths")
         if not word.startswith("-") or os.path.exists(word[1:])
     ]
-    CONFINEMENT["protect_system"](writable=[*folders, Path("/run")])
+    CONFINEMENT["protect_system"](values("ProtectSystem")[-1], writable=[*folders, Path("/run")])
     spawn("ExecStartPre").wait(90)
     with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as notices:
         notices.bind(f"\0notify-{os.getpid()}")
@@ -197,12 +199,19 @@ def spawn(key, **variables):
     pid = MAIN_PID.read_text() if MAIN_PID.exists() else ""
     variables |= dict(word.split("=", 1) for word in words("Environment"))
     variables["JOURNAL_STREAM"] = f"{os.fstat(journal).st_dev}:{os.fstat(journal).st_ino}"
+    has_own_users = key == "ExecReload" and values("PrivateUsers")[-1:] == ["yes"]
+
+    def confine():
+        if has_own_users:
+            CONFINEMENT["enter_user_namespace"]()
+        CONFINEMENT["confine"](unit)
+
     return subprocess.Popen(
         shlex.split(line.removeprefix("-").replace("$MAINPID", pid)),
         env=os.environ | variables | {"HOME": user.pw_dir},
         stdin=subprocess.DEVNULL, stdout=journal, stderr=journal, cwd="/", start_new_session=True,
         user=user.pw_uid, group=user.pw_gid, extra_groups=[], umask=int(values("UMask")[-1], 8),
-        preexec_fn=lambda: CONFINEMENT["confine"](unit),
+        preexec_fn=confine,
     )  # fmt: skip
 
 

@@ -9,6 +9,7 @@ import sys
 import pytest
 
 from rivven.core.start_failures import ExitCode
+from rivven_cli.exits import Exit
 from tests.architecture.source import ROOT
 from tests.cluster.processes import Machine
 from tests.conformance.prepared_command import program
@@ -84,3 +85,7 @@ def test_server_reload_on_a_supervisor_waits_for_all_its_processes(tmp_path):
         assert done.returncode == ExitCode.CONFIG and done.stderr.count("holds no PEM certificate") == 1
         broker.change(shutdown_timeout_secs=77)
         assert "restart: shutdown_timeout_secs\n" in reload(broker.pid).stderr
+
+
+def test_server_reload_reports_a_process_that_does_not_exist():
+    assert reload(2**31 - 1).returncode == Exit.NOT_FOUND  # Linux assigns no id above 2**22.
