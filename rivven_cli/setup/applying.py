@@ -46,6 +46,7 @@ from rivven_cli.setup.job import Job, read_job
 from rivven_cli.setup.node_changes import WRITE_ANEW, Change, plan_change
 from rivven_cli.setup.node_files import CONFIG_NAME, PROGRESS_NAME, USERS_NAME
 from rivven_cli.setup.service import Service
+from rivven_cli.setup.unit_files import allow_writes_to
 from rivven_cli.setup.yaml_edit import edit_yaml
 
 
@@ -86,7 +87,7 @@ def apply_folder(folder: Path, service: Service) -> str:
         _write_progress(service.etc, Progress(job.written_ns, owes_restart))
         _write_files(files, service)
         if job.is_new or (job.backup is not None and job.backup.is_on):
-            service.allow_writes_to(_backup_folder(new_config))
+            allow_writes_to(_backup_folder(new_config), service)
         if job.keyrings is not None:
             _restore(job.keyrings, _backup_folder(new_config), service)
         if job.is_new:
@@ -223,11 +224,18 @@ def _prepare_backup(job: Job, change: Change, staged: Path, service: Service) ->
 
 def _mark_folder(folder: str, service: Service, *, same_disk: bool) -> None:
     options = ["--same-disk"] if same_disk else []
+    # Root is needed only to give the folder, or the files of an earlier backup, to the service's user.
+    as_root = _root_reads_backup(Path(folder)) or not service.can_prepare(Path(folder))
     try:
-        service.rivven("remote", "init-folder", folder, *options, as_root=True, capture=True)
+        service.rivven("remote", "init-folder", folder, *options, as_root=as_root, capture=True)
     except CommandFailed as failure:
         hint = f"{failure.hint}. Another path, or --same-disk, goes to `rivven setup`"
         raise CommandFailed(failure.reason, hint, failure.code) from None
+
+
+def _root_reads_backup(folder: Path) -> bool:
+    """False without a backup there, and on NFS with `root_squash`, which treats root as nobody."""
+    return os.access(folder / MARKER, os.R_OK)
 
 
 def _import_folder(folder: Path, staged: Path, service: Service) -> None:
@@ -273,7 +281,7 @@ def _backup_folder(config: Config) -> Path | None:
 
 def _restore(keyrings: list[bytes], folder: Path | None, service: Service) -> None:
     """It runs as the service's user, so an interruption leaves no file that the service cannot open."""
-    if folder is not None and (folder / MARKER).exists():
+    if folder is not None and _root_reads_backup(folder):
         # Its files may still belong to the user id that the lost machine had.
         service.rivven("remote", "init-folder", folder, as_root=True, capture=True)
     with tempfile.TemporaryDirectory(prefix="rivven-setup-", dir=service.scratch) as directory:
@@ -290,7 +298,7 @@ def _start_existing_node(job: Job, config: Config, progress: Progress, service: 
     if progress.written_ns != job.written_ns:
         hint = "the folder is for empty disks; if this data is to be given up, move it and the key store away"
         raise CommandFailed(f"{service.data_dir} holds data, so nothing was changed", hint, Exit.REFUSED)
-    service.allow_writes_to(_backup_folder(config))
+    allow_writes_to(_backup_folder(config), service)
     result = _start_new_node(config, service, restarts=False)
     _write_progress(service.etc, Progress(job.written_ns))
     return result

@@ -26,6 +26,7 @@ _OPTIONS_OF_JOBS = {
     "renew": ("out", "name", *_ISSUING),
     "rotate_secret": ("out", "name"),
     "apply": (),
+    "update_unit": (),
     _FIRST_DAY: ("out", "name", "hosts", "use", *_OWN_CERTIFICATES, *_BACKUP),
     "backup": ("out", "name", *_BACKUP),
 }
@@ -95,6 +96,7 @@ _OPTIONS_OF_JOBS = {
 )
 @click.option("--ca", type=_FILE, metavar="FILE", help="The CA that clients trust for your own certificates.")
 @click.option("--apply", type=_DIRECTORY, metavar="DIR", help="Apply a folder on this node; install.sh does.")
+@click.option("--update-unit", is_flag=True, help="Install this version's systemd unit on this node.")
 @output_option
 def setup(**given: Any) -> None:
     """Generate or update the configuration, certificates and secrets of a production node or cluster.

@@ -53,6 +53,7 @@ class Options:
     keys: tuple[Path, ...]
     ca: Path | None
     apply: Path | None
+    update_unit: bool
     output: str
 
 
@@ -60,8 +61,8 @@ def run_job(options: Options, *, is_first_day: bool) -> None:
     options.hosts = parse_hosts(options.hosts)
     own = _own_certificates(options)
     backup = _backup(options)
-    if options.apply is not None:
-        _apply(options.apply, options.output)
+    if options.apply is not None or options.update_unit:
+        _change_this_node(options)
     elif is_first_day:
         set_up(options.hosts, options.out, options.name, own, backup, options.output, use=options.use)
     else:
@@ -86,14 +87,15 @@ def _backup(options: Options) -> Backup | None:
     return None
 
 
-def _apply(folder: Path, output: str) -> None:
+def _change_this_node(options: Options) -> None:
     from rivven_cli.setup.applying import apply_folder  # Only a node needs these.
     from rivven_cli.setup.service import Service
+    from rivven_cli.setup.unit_files import update_unit
 
     if os.geteuid() != 0:
-        raise CommandFailed("only root can change the service", "run install.sh with sudo", Exit.DENIED)
-    result = apply_folder(folder, Service())
-    report_done(output, result, {"result": result})
+        raise CommandFailed("only root can change the service", "run it with sudo", Exit.DENIED)
+    result = update_unit(Service()) if options.apply is None else apply_folder(options.apply, Service())
+    report_done(options.output, result, {"result": result})
 
 
 def _run_later_job(options: Options, own: OwnCertificates | None, backup: Backup | None) -> None:

@@ -34,7 +34,7 @@ case $rivven in
 esac
 [ -x "$rivven" ] || fail "$rivven was not found" "install the package there, or run: sh $0 PATH_OF_THE_COMMAND"
 "$rivven" setup --help | grep -q -e --apply ||
-    fail "$rivven is older than this folder, so nothing was changed" "upgrade the package on this host first"
+    fail "$rivven is older than this folder, so nothing was changed" "upgrade this node first: see docs/operate/upgrade.md"
 
 if [ "$kind" != plain ] && [ -f "$unit" ] && [ -f /etc/rivven/rivven.yaml ]; then
     exec "$rivven" setup --apply "$folder"

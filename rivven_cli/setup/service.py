@@ -10,20 +10,11 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
 
-from rivven.core.private_files import write_for_service
 from rivven_cli.data_directory import UNIT_DATA
 from rivven_cli.exits import CommandFailed, Exit
-from rivven_cli.setup.backup_target import is_plain_path
 from rivven_cli.setup.node_files import ETC, USER
 
-_DROP_IN = """\
-# Written by `rivven setup`. With the dash, the service also starts while the folder is missing.
-[Unit]
-After=remote-fs.target
-
-[Service]
-ReadWritePaths=-{folder}
-"""
+_AS_SERVICE = ("setpriv", "--reuid", USER, "--regid", USER, "--init-groups")
 
 
 class Service:
@@ -47,25 +38,35 @@ class Service:
                 f"`{' '.join(command)}` failed", "see `journalctl -u rivven`, and run this again"
             )
 
+    def command(self) -> str:
+        """Returns the path of the service's own `rivven`."""
+        started = re.search(r"^ExecStart=(\S+) server\b", self.unit.read_text(), re.MULTILINE)
+        if started is None:
+            raise CommandFailed(f"{self.unit} does not run `rivven server`", "", Exit.CONFIG)
+        return started[1]
+
     def rivven(
         self, *words: str | Path, as_root: bool = False, capture: bool = False, with_variables: bool = False
     ) -> str:
         """Runs the service's own `rivven`. Returns its output if that is captured."""
-        started = re.search(r"^ExecStart=(\S+) server\b", self.unit.read_text(), re.MULTILINE)
-        if started is None:
-            raise CommandFailed(f"{self.unit} does not run `rivven server`", "", Exit.CONFIG)
-        command = [started[1], *map(str, words)]
+        command = [self.command(), *map(str, words)]
         env = {"PATH": os.environ.get("PATH", os.defpath)}
         if with_variables:  # Ours must not override the file, and root's home is closed to the service.
             env = {name: value for name, value in os.environ.items() if not name.startswith("RIVVEN_")}
             env["HOME"] = pwd.getpwnam(USER).pw_dir
         if not as_root:
-            command = ["setpriv", "--reuid", USER, "--regid", USER, "--init-groups", *command]
+            command = [*_AS_SERVICE, *command]
         done = self._run(command, capture=capture, env=env)
         if done.returncode:
             hint = "fix the error above, and run install.sh again"
             raise CommandFailed(f"`rivven {words[0]} {words[1]}` failed", hint, done.returncode)
         return done.stdout if capture else ""
+
+    def can_prepare(self, folder: Path) -> bool:
+        """Whether the service's user owns the folder, or can create it. That user looks, as root may not."""
+        script = 'if [ -e "$1" ]; then [ -O "$1" ]; else [ -w "$2" ]; fi'
+        command = [*_AS_SERVICE, "sh", "-c", script, "sh", str(folder), str(folder.parent)]
+        return self._run(command, env={"PATH": os.environ.get("PATH", os.defpath)}).returncode == 0
 
     @contextmanager
     def as_owner_of_etc(self) -> Iterator[None]:
@@ -89,20 +90,6 @@ class Service:
         user = pwd.getpwnam(USER)
         for path in (*directory.iterdir(), directory):
             os.chown(path, user.pw_uid, user.pw_gid, follow_symlinks=False)
-
-    def allow_writes_to(self, folder: Path | None) -> None:
-        """Lets the service write to this backup folder from its next start, and to no earlier one."""
-        drop_in = self.unit.with_name(f"{self.unit.name}.d") / "backup-folder.conf"
-        if folder is None:
-            drop_in.unlink(missing_ok=True)
-        elif not is_plain_path(folder):  # systemd would read a blank, a % or a new line in it.
-            reason = f"the backup's folder {str(folder)!r} is not a plain path of letters, digits and . _ -"
-            raise CommandFailed(reason, "mount it at another path, and name that with --backup", Exit.CONFIG)
-        else:
-            drop_in.parent.mkdir(exist_ok=True)
-            drop_in.parent.chmod(0o755)
-            write_for_service(drop_in, _DROP_IN.format(folder=folder).encode(), public=True)
-        self.control("daemon-reload")
 
     def _run(
         self, command: list[str], *, capture: bool = False, env: dict[str, str] | None = None

@@ -6,8 +6,11 @@ import io
 import posixpath
 import re
 import subprocess
+import sys
 import tarfile
 from pathlib import Path
+
+import click
 
 from rivven.config.load import parse_yaml, validate
 from rivven.config.secrets import SecretReference
@@ -17,6 +20,7 @@ from rivven_cli.setup.node_files import CONFIG_NAME, ETC, USER
 from rivven_shared.secret_text import secret_in
 
 _LOGIN = re.compile(r"(\w[\w.-]*)@[\w.:-]+")
+_SUDO_REFUSED = 1
 
 
 class Source:
@@ -86,16 +90,33 @@ def _read_directory(directory: Path, prefix: str = "") -> dict[str, bytes]:
 def _read_by_ssh(login: str, *, is_root: bool) -> dict[str, bytes]:
     # The service's user can put links there, so root must not follow them.
     as_service = f"setpriv --reuid {USER} --regid {USER} --init-groups"
-    command = f"{'' if is_root else 'sudo '}{as_service} tar --ignore-failed-read -chf - -C {ETC} ."
-    hint = "it needs root, or sudo without a password; or copy that directory here, and name it with --from"
+    command = f"{as_service} tar --ignore-failed-read -chf - -C {ETC} ."
+    hint = (
+        "it needs root or sudo, and a terminal for a password; or name a copy of that directory with --from"
+    )
     try:
-        words = ["ssh", login, command]
-        done = subprocess.run(words, stdin=subprocess.DEVNULL, stdout=subprocess.PIPE, check=True)  # noqa: S603
-        with tarfile.open(fileobj=io.BytesIO(done.stdout), mode="r:") as archive:
+        content = _run_by_ssh(login, command) if is_root else _run_with_sudo(login, command)
+        with tarfile.open(fileobj=io.BytesIO(content), mode="r:") as archive:
             return _read_archive(archive)
     except (OSError, subprocess.CalledProcessError, tarfile.TarError) as error:
         why = f"ssh ended with {error.returncode}" if hasattr(error, "returncode") else str(error)
         raise CommandFailed(f"{ETC} of {login} cannot be read: {why}", hint, Exit.UNREACHABLE) from None
+
+
+def _run_with_sudo(login: str, command: str) -> bytes:
+    """`ssh -t` would mix sudo's prompt into the output, so the password is asked for here."""
+    try:
+        return _run_by_ssh(login, f"sudo -n {command}")
+    except subprocess.CalledProcessError as error:
+        if error.returncode != _SUDO_REFUSED or not sys.stdin.isatty():
+            raise
+    password = click.prompt(f"Password for sudo of {login}", hide_input=True, err=True)
+    return _run_by_ssh(login, f"sudo -S -p '' {command}", f"{password}\n".encode())
+
+
+def _run_by_ssh(login: str, command: str, stdin: bytes = b"") -> bytes:
+    words = ["ssh", login, command]
+    return subprocess.run(words, input=stdin, stdout=subprocess.PIPE, check=True).stdout  # noqa: S603
 
 
 def _read_archive(archive: tarfile.TarFile) -> dict[str, bytes]:

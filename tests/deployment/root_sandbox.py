@@ -1,4 +1,4 @@
-"""A sandbox of several hosts on which root types the manual's lines. Nothing in it reaches a network.
+"""A sandbox of several hosts on which an operator types the manual's lines. Nothing reaches a network.
 
 Each host has its own users, /etc, /var/lib, /mnt and home directory, and its own ports (`host_ports.c`).
 `ssh` and `scp` lead from any host to any other. This installation stands in for the one that pip would make,
@@ -37,13 +37,19 @@ SERVER, DESK = "broker.example.com", "desk.example.com"
 """The host of a single node, and the administrator's machine."""
 HOSTS = [f"broker-{node}.example.com" for node in (1, 2, 3, 4)]
 S3_ENDPOINT = "http://127.0.0.1:7000"
+OPERATOR, _OPERATOR_ID = "ops", 1000
+"""An account that may use `sudo`, but cannot log in as root."""
 
 _IDS = {host: number for number, host in enumerate([*HOSTS, SERVER, DESK], start=1)}
 _OF_EACH_HOST = "etc var/lib var/tmp run srv mnt"
 _PATH = "/opt:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin"
 
 # A host is a process that keeps its mounts. They are shared, so that a running service sees later ones.
+# The setuid program behind `sudo` is on a mount that only the sandbox sees.
 _BOOT = f"""
+mkdir /privileged
+mount -t tmpfs -o mode=750,gid={_OPERATOR_ID} none /privileged
+install -m 4755 "$(command -v setpriv)" /privileged/setpriv
 for host in {" ".join(_IDS)}; do
     unshare --mount --uts sh -ec '
         for path in {_OF_EACH_HOST}; do mount --bind /hosts/$0/$path /$path; done
@@ -66,22 +72,38 @@ while :; do
         *) break ;;
     esac
 done
-host=${{1#root@}}
+host=${{1#*@}}
+case $1 in *@*) user=${{1%@*}} ;; *) user=$(id -un 2>/dev/null) || user=root ;; esac
 shift
-[ -e "/hosts/$host.pid" ] || {{ echo "ssh: $host: no such host, or not root" >&2; exit 255; }}
+[ -e "/hosts/$host.pid" ] || {{ echo "ssh: $host: no such host" >&2; exit 255; }}
+if [ "$(id -u)" != 0 ]; then
+    [ "$user" = "$(id -un)" ] || {{ echo "$user@$host: Permission denied" >&2; exit 255; }}
+    exec sudo ssh "$user@$host" "$@"
+fi
 umask 022
 exec nsenter --target "$(cat /hosts/$host.pid)" --mount --uts \\
-    env -i -C /srv PATH={_PATH} HOME=/srv AWS_EC2_METADATA_DISABLED=true sh -c "$*"
+    setpriv --reuid "$user" --regid "$user" --clear-groups \\
+    env -i -C /srv PATH={_PATH} HOME=/srv USER="$user" AWS_EC2_METADATA_DISABLED=true sh -c "$*"
+"""
+
+# As on RHEL, it does not search /usr/local/bin.
+_SUDO = f"""
+user=root
+[ "$1" != -n ] || shift
+[ "$1" != -u ] || {{ user=$2; shift 2; }}
+exec /privileged/setpriv --reuid "$user" --regid "$user" --clear-groups \\
+    env -i PATH={_PATH.replace(":/usr/local/bin", "")} AWS_EC2_METADATA_DISABLED=true "$@"
 """
 
 _SCP = """
 for word; do
     shift
     case $word in
-        root@*:*)
-            host=${word%%:*} path=${word#*:}
+        *:*)
+            login=${word%%:*} path=${word#*:}
+            ssh "$login" true
             case $path in /*) ;; *) path=/srv/$path ;; esac
-            word=/proc/$(cat "/hosts/${host#root@}.pid")/root$path ;;
+            word=/hosts/${login#*@}$path ;;
     esac
     set -- "$@" "$word"
 done
@@ -99,6 +121,7 @@ done
 _PROGRAMS = {
     "ssh": _SSH,
     "scp": _SCP,
+    "sudo": _SUDO,
     "destroy": _DESTROY,
     "journalctl": "exec cat /run/journal\n",
     "systemctl": f'exec {sys.executable} -IS {Path(__file__).with_name("systemctl.py")} "$@"\n',
@@ -117,9 +140,9 @@ while True:
 """
 
 
-def install_lines():
+def install_lines(page="start/production.md", heading="Install"):
     """The lines that install the package, without those that the sandbox replaces. They act on all hosts."""
-    [(_, lines), *_] = blocks(ROOT / "docs/start/production.md", "Install")
+    [(_, lines), *_] = blocks(ROOT / "docs" / page, heading)
     return re.sub(r"^.*(-m venv|pip install).*\n", "", lines, flags=re.MULTILINE)
 
 
@@ -134,12 +157,12 @@ def as_root(directory, script, *, trace=True):
 
 
 class Sandbox:
-    """The running hosts. All their processes end with the block."""
+    """The running hosts, which end with the block. `user` types, unless a host is root@HOST."""
 
-    def __init__(self, directory):
+    def __init__(self, directory, user="root"):
         for program in ("bwrap", "cc", "nsenter", "setpriv", "systemd-analyze"):
             required(program)
-        self.directory = directory
+        self.directory, self.user = directory, user
 
     def __enter__(self):
         self._write_programs()
@@ -176,7 +199,8 @@ class Sandbox:
 
     def run(self, host, script):
         """Returns the standard output of a script, all of whose commands must succeed."""
-        command = [*self.ssh, host, f"set -e\n{script}"]
+        login = host if "@" in host else f"{self.user}@{host}"
+        command = [*self.ssh, login, f"set -e\n{script}"]
         return run(*command, env={"PATH": _PATH}, stdin=subprocess.DEVNULL, timeout=500)
 
     def types(self, host, *transcripts):
@@ -186,7 +210,7 @@ class Sandbox:
     def start_s3(self):
         """Starts moto's S3 with the empty bucket `logs`. It accepts any credentials."""
         port = S3_ENDPOINT.rpartition(":")[2]
-        self.run(DESK, f"{sys.executable} -m moto.server -H 127.0.0.1 -p {port} >/run/moto.log 2>&1 &")
+        self.run(DESK, f"{sys.executable} -m moto.server -H 127.0.0.1 -p {port} >/var/tmp/moto.log 2>&1 &")
         self.run(DESK, f"timeout 120 {sys.executable} -c {shlex.quote(_CREATE_BUCKET)}")
 
     def _write_programs(self):
@@ -201,12 +225,14 @@ class Sandbox:
 
     def _write_host(self, host):
         root = self.files(host)
+        for folder in (root.parent, root):
+            _make_directory(folder, 0o755)
         for path in (*_OF_EACH_HOST.split(), "etc/systemd", "etc/systemd/system", "mnt/backup"):
             _make_directory(root / path, {"srv": 0o700, "var/tmp": 0o1777}.get(path, 0o755))
         names = "".join(f"127.0.1.{number} {name}\n" for name, number in _IDS.items())
         files = {
-            "passwd": "root:x:0:0::/srv:/bin/sh\n",
-            "group": "root:x:0:\n",
+            "passwd": f"root:x:0:0::/srv:/bin/sh\n{OPERATOR}:x:{_OPERATOR_ID}:{_OPERATOR_ID}::/srv:/bin/sh\n",
+            "group": f"root:x:0:\n{OPERATOR}:x:{_OPERATOR_ID}:\n",
             "hosts": f"127.0.0.1 localhost\n{names}",
             "hostid": struct.pack("i", _IDS[host]).decode(),
             "fstab": "/volume /mnt/backup none bind\n" if host == SERVER else "",
@@ -218,7 +244,10 @@ class Sandbox:
             if path.exists():
                 _make_directory(root / path.parent.relative_to("/"), 0o755)
                 shutil.copy(path, root / path.relative_to("/"), follow_symlinks=False)
-        shutil.copytree(root, root.with_name(f"{host}.new"), symlinks=True)
+        spare = shutil.copytree(root, root.with_name(f"{host}.new"), symlinks=True)
+        if self.user == OPERATOR:
+            for home in (root / "srv", spare / "srv"):
+                os.chown(home, _OPERATOR_ID, _OPERATOR_ID)
 
     def _build_bwrap_command(self):
         words = [required("bwrap"), "--die-with-parent", "--new-session", "--unshare-net", "--unshare-pid"]

@@ -29,8 +29,8 @@ pytestmark = [
 ]
 
 UNIT = (ROOT / "deploy/rivven.service").read_text()
-WITHOUT_PRIORITIES = UNIT.replace("SystemCallFilter=setpriority\n", "")
-"""The filter of the unit that earlier versions came with, which operators may keep."""
+WITHOUT_PRIORITIES = UNIT.replace("SystemCallFilter=setpriority\n", "ProcSubset=pid\n")
+"""The restrictions of the unit that earlier versions came with, which operators may keep."""
 
 
 def confined(directory, unit, **extra):

@@ -16,7 +16,16 @@ from cryptography import x509
 
 from tests.architecture.source import ROOT
 from tests.deployment.programs import required
-from tests.deployment.root_sandbox import DESK, HOSTS, S3_ENDPOINT, SERVER, Sandbox, install_lines, needs_root
+from tests.deployment.root_sandbox import (
+    DESK,
+    HOSTS,
+    OPERATOR,
+    S3_ENDPOINT,
+    SERVER,
+    Sandbox,
+    install_lines,
+    needs_root,
+)
 from tests.dev.runbook import blocks
 from tests.dev.transcript import parse_steps
 from tests.shipped import waiting
@@ -110,7 +119,7 @@ def live_the_first_day(sandbox):
     sandbox.types(SERVER, section(PRODUCTION, "Rehearse a restore"))
     sandbox.run(DESK, "rm -r rivven-setup/node-*")  # The checklist.
     for file in ("orders-app.properties", "orders-app.properties.ca.crt"):
-        sandbox.run(DESK, f"scp root@{SERVER}:{file} .")
+        sandbox.run(DESK, f"scp {SERVER}:{file} .")
 
 
 def edit_configuration(sandbox):
@@ -118,7 +127,7 @@ def edit_configuration(sandbox):
     text = read_config(sandbox, SERVER).replace("  log.retention.hours: 168\n", EDIT)
     text = re.sub(r"( +)backup: true\n", r"\g<0>\1backup_interval: 2\n", text)
     (sandbox.files(SERVER) / "etc/rivven/rivven.yaml").write_text(text)
-    sandbox.run(SERVER, "systemctl restart rivven")
+    sandbox.run(SERVER, "sudo systemctl restart rivven")
     (_, save_copies), _ = blocks(PRODUCTION, KEEP)
     sandbox.types(DESK, "$ rm -r saved-config\n", save_copies)
 
@@ -128,7 +137,7 @@ def lose_and_restore_node(sandbox):
     application = Application(sandbox, "before")
     latest = max(application.acknowledged().values())
     until(lambda: backup_is_complete_until(sandbox) > latest + 1)  # The restore prints whole seconds.
-    sandbox.run(DESK, f"destroy {SERVER}")
+    sandbox.run(DESK, f"sudo destroy {SERVER}")
     application.stop()
     [printed] = re.findall(r"complete until (\S+Z)", do_job(sandbox, RESTORE))
     complete_until = datetime.fromisoformat(printed).timestamp()
@@ -140,11 +149,12 @@ def lose_and_restore_node(sandbox):
 
 def assert_empty_first_node_founds_nothing(sandbox):
     sandbox.run(
-        SERVER, "systemctl kill --signal KILL rivven; rm -r /var/lib/rivven/data/* /var/lib/rivven-keys/*"
+        f"root@{SERVER}",
+        "systemctl kill --signal KILL rivven; rm -r /var/lib/rivven/data/* /var/lib/rivven-keys/*",
     )
     until(lambda: ask(sandbox, "cluster status")["nodes"][0]["state"] == "down")
     before = len(sandbox.journal(SERVER))
-    sandbox.types(SERVER, "$ systemctl start rivven  # exits with 1\n")
+    sandbox.types(SERVER, "$ sudo systemctl start rivven  # exits with 1\n")
     assert "rivven cluster replace 1" in sandbox.journal(SERVER)[before:]
     assert '"event": "ready"' not in sandbox.journal(SERVER)[before:]
 
@@ -167,7 +177,8 @@ def renew_certificates(sandbox):
 def secrets_in_use(sandbox):
     references = {host: yaml.safe_load(read_config(sandbox, host))["cluster"]["secret"] for host in HOSTS}
     return {
-        sandbox.run(host, f"cat {file.removeprefix('file:')}").strip() for host, file in references.items()
+        sandbox.run(host, f"sudo cat {file.removeprefix('file:')}").strip()
+        for host, file in references.items()
     }
 
 
@@ -177,10 +188,10 @@ def rotate_secret(sandbox):
     [new] = secrets_in_use(sandbox)
     assert new != old
     for name, secret in (("old", old), ("new", new)):
-        sandbox.run(DESK, f"umask 077; echo {shlex.quote(secret)} > /run/{name}")
-    sandbox.run(DESK, "rivven cluster check-secret --uses /run/new --refuses /run/old")
+        sandbox.run(DESK, f"umask 077; echo {shlex.quote(secret)} > /var/tmp/{name}")
+    sandbox.run(DESK, "rivven cluster check-secret --uses /var/tmp/new --refuses /var/tmp/old")
     for host in HOSTS:
-        sandbox.types(host, f"$ grep -rlF -e {shlex.quote(old)} /etc /srv  # exits with 1\n")
+        sandbox.types(host, f"$ sudo grep -rlF -e {shlex.quote(old)} /etc /srv  # exits with 1\n")
 
 
 @pytest.mark.slow
@@ -189,7 +200,7 @@ def rotate_secret(sandbox):
 @needs_root
 def test_deployment_is_restored_grown_replaced_renewed_and_rotated_without_a_lost_record(tmp_path):
     required("kcat")
-    with Sandbox(tmp_path) as sandbox:
+    with Sandbox(tmp_path, OPERATOR) as sandbox:
         live_the_first_day(sandbox)
         cluster_id = ask(sandbox, "cluster status")["cluster_id"]
         edit_configuration(sandbox)
@@ -201,7 +212,7 @@ def test_deployment_is_restored_grown_replaced_renewed_and_rotated_without_a_los
         sandbox.run(DESK, f"umask 077; echo '{credentials}' > s3-credentials")
         do_job(sandbox, GROW)
         sandbox.run(
-            SERVER, "umount /mnt/backup"
+            SERVER, "sudo umount /mnt/backup"
         )  # From here on, the restored records are in the bucket only.
         application.writes()
         do_job(sandbox, ADD)
@@ -229,6 +240,6 @@ def test_deployment_is_restored_grown_replaced_renewed_and_rotated_without_a_los
             assert EDIT in read_config(sandbox, host)
 
         # The profile and a new client file do not depend on the first node.
-        sandbox.run(HOSTS[0], "systemctl stop rivven")
+        sandbox.run(HOSTS[0], "sudo systemctl stop rivven")
         sandbox.run(DESK, "rivven user create later --generate --client-file later.properties")
         sandbox.run(DESK, "kcat -F later.properties -L")

@@ -1,4 +1,4 @@
-"""Root follows docs/start/production.md from top to bottom, and gets the output that the page shows."""
+"""A user with `sudo` follows docs/start/production.md, and gets the output that the page shows."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ import pytest
 
 from tests.architecture.source import ROOT
 from tests.deployment.programs import required
-from tests.deployment.root_sandbox import HOSTS, SERVER, Sandbox, install_lines, needs_root
+from tests.deployment.root_sandbox import HOSTS, OPERATOR, SERVER, Sandbox, install_lines, needs_root
 from tests.dev.runbook import blocks
 from tests.dev.transcript import parse_steps
 
@@ -44,9 +44,9 @@ def signs_in_to_console(address):
     return f"$ {sys.executable} - {url} <<'END'{SIGN_IN}END\n200\nTrue\n"
 
 
-def follow(directory, *transcripts):
+def follow(directory, *transcripts, user=OPERATOR):
     """Installs the package, and runs the blocks in one shell."""
-    with Sandbox(directory) as sandbox:
+    with Sandbox(directory, user) as sandbox:
         sandbox.run(SERVER, install_lines())
         sandbox.types(SERVER, *transcripts)
 
@@ -80,21 +80,26 @@ def test_every_code_block_of_the_production_page_is_run_by_a_test():
 @needs_root
 def test_production_page_sets_up_one_node_whose_copied_disks_restore(tmp_path):
     required("kcat")
-    installs_once = "$ sh rivven-setup/node-1/install.sh  # exits with 1\n... already exists...\n...\n"
+    installs_once = "$ sudo sh rivven-setup/node-1/install.sh  # exits with 1\n... already exists...\n...\n"
     [(_, copy)] = blocks(ROOT / "docs/operate/backup.md", "Back up an encrypted broker")
     [(_, restore)] = blocks(ROOT / "docs/operate/backup.md", "Restore an encrypted broker")
-    follow(
-        tmp_path,
-        *map(section, (ONE_NODE, APPLICATION, CHECK, CONSOLE)),
-        signs_in_to_console("broker.example.com:9094"),
-        installs_once,
-        "$ systemctl stop rivven && mkdir /mnt/data-backup /mnt/key-backup /mnt/keyring-backup\n",
-        f"$ sh -e <<'END'\n{copy}END\n",
-        "$ rm -r /etc/rivven /var/lib/rivven/data /var/lib/rivven-keys\n",
-        restore,
-        "$ systemctl start rivven\n",
-        READ_BACK,
-    )
+    with Sandbox(tmp_path, OPERATOR) as sandbox:
+        sandbox.run(SERVER, install_lines())
+        sandbox.types(
+            SERVER,
+            *map(section, (ONE_NODE, APPLICATION, CHECK, CONSOLE)),
+            signs_in_to_console("broker.example.com:9094"),
+            installs_once,
+        )
+        sandbox.types(
+            f"root@{SERVER}",
+            "$ systemctl stop rivven && mkdir /mnt/data-backup /mnt/key-backup /mnt/keyring-backup\n",
+            f"$ sh -e <<'END'\n{copy}END\n",
+            "$ rm -r /etc/rivven /var/lib/rivven/data /var/lib/rivven-keys\n",
+            restore,
+            "$ systemctl start rivven\n",
+        )
+        sandbox.types(SERVER, READ_BACK)
     server = tmp_path / "hosts" / SERVER
     assert_encrypted_and_private(server / "var/lib", server / "etc", server / "srv/rivven-setup/pki/ca.key")
 
@@ -116,9 +121,9 @@ def test_production_page_sets_up_three_nodes_that_tolerate_a_failure(tmp_path):
         *other_checks,
         section(CONSOLE),
         signs_in_to_console("broker-2.example.com:9094"),
-        "$ ssh root@broker-3.example.com systemctl restart rivven\n",
+        "$ ssh broker-3.example.com sudo systemctl restart rivven\n",
         "$ rivven cluster status --wait\n",
-        "$ ssh root@broker-1.example.com systemctl stop rivven\n",
+        "$ ssh broker-1.example.com sudo systemctl stop rivven\n",
         READ_BACK,
     )
     ca_key = tmp_path / "hosts" / SERVER / "srv/rivven-setup/pki/ca.key"
@@ -152,4 +157,5 @@ def test_install_script_leaves_no_service_behind_when_it_refuses(tmp_path):
         "$ sh node/install.sh  # exits with 1\n... already exists...\nhint: run: systemctl start rivven\n",
         "$ rivven setup broker-1.example.com --out corrected --name corrected\n",
         "$ sh corrected/node-1/install.sh  # exits with 1\n... already exists...\n...'Start again'...\n",
+        user="root",
     )

@@ -72,7 +72,7 @@ def test_systemd_unit_is_valid_and_hardened(tmp_path: Path) -> None:
     done = subprocess.run(["systemd-analyze", "verify", unit], capture_output=True, text=True, check=False)
     assert "rivven.service" not in done.stderr, done.stderr
     rated = subprocess.run(
-        ["systemd-analyze", "security", "--offline=true", "--threshold=20", unit],
+        ["systemd-analyze", "security", "--offline=true", "--threshold=15", unit],
         capture_output=True, text=True, check=False,
     )  # fmt: skip
     assert rated.returncode == 0, rated.stdout[-500:]

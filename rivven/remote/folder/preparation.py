@@ -50,7 +50,10 @@ def prepare_folder(folder: Path, data_dir: Path, key_store: Path, *, same_disk: 
         raise StartFailed(f"the folder {folder}: {error.message}", hint, ExitCode.STORAGE) from None
     except OSError as error:
         reason = f"{folder} cannot be prepared: {error.strerror}"
-        hint = "mount its volume for writing, and run this as root or as the directory's owner"
+        hint = (
+            "mount its volume for writing, and run this as root or as the directory's owner."
+            " With NFS, give the directory to the broker's user id on the server"
+        )
         raise StartFailed(reason, hint, ExitCode.STORAGE) from None
     return is_new
 

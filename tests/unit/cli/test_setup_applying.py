@@ -3,6 +3,7 @@
 `config check` is the real one. `tests/deployment/test_setup_jobs.py` has a real service, as root.
 """
 
+import errno
 import itertools
 import json
 import os
@@ -20,12 +21,14 @@ from rivven_cli.setup.applying import apply_folder
 from rivven_cli.setup.certificates import Issuer
 from rivven_cli.setup.job import Backup, Job, Membership, RotationStep, encode_job
 from rivven_cli.setup.service import Service
+from rivven_cli.setup.unit_files import allow_writes_to, update_unit
 from tests.architecture.source import ROOT
 from tests.cli.in_process import run_command, run_for_any_result
 
 pytestmark = pytest.mark.medium
 
 RELEASED = ROOT / "tests/golden/released/409de0c4-setup"
+RELEASED_UNIT = ROOT / "tests/golden/released/1cd84a0e-setup/rivven.service"
 CLUSTER = "A" * 22
 OLD, NEW = new_secret(), new_secret()
 OLD_ID, NEW_ID = Secret(OLD).id, Secret(NEW).id
@@ -42,6 +45,7 @@ class Node(Service):
     def __init__(self, root, *, clustered):
         self.root, self.etc, self.data_dir = root, root / "etc", root / "rivven/data"
         self.unit, self.scratch = root / "rivven.service", root
+        shutil.copyfile(RELEASED_UNIT, self.unit)
         self.id, self.host = (2, "broker-2.example.com") if clustered else (1, "broker.example.com")
         self.loaded, self.verbs = None, []
         run_command(["setup", self.host, "--out", str(root / "out")])
@@ -106,6 +110,9 @@ class Node(Service):
         if code:
             raise CommandFailed(printed.err, "", code)
         return printed.out
+
+    def can_prepare(self, folder):
+        return True
 
     def hand_over(self, directory):
         pass
@@ -301,3 +308,48 @@ def test_folder_in_the_configuration_adds_no_line_to_the_unit(single, monkeypatc
     with pytest.raises(CommandFailed, match="plain path"):
         single.apply(single.job(is_new=True, keyrings=[]))
     assert not (single.root / "rivven.service.d").exists()
+
+
+def test_root_runs_no_command_in_a_backup_folder_that_denies_it(single, monkeypatch):
+    """As on NFS with `root_squash`, where even `stat` fails."""
+    commands, real_stat = [], os.stat
+
+    def stat(path, **options):
+        if str(path).startswith(f"{single.root}/volume/"):
+            raise PermissionError(errno.EACCES, "Permission denied")
+        return real_stat(path, **options)
+
+    monkeypatch.setattr(os, "stat", stat)
+    monkeypatch.setattr(
+        single, "rivven", lambda *words, as_root=False, **_: commands.append((words[1], as_root))
+    )
+    single.apply(backup(single))
+    shutil.rmtree(single.data_dir)
+    single.apply(single.job(is_new=True, keyrings=[]))
+    assert set(commands) == {("check", False), ("init-folder", False), ("restore", False)}
+
+
+@pytest.mark.parametrize(("folder", "is_named"), [("/mnt/backup", False), ("/usr/local/backup", True)])
+def test_updated_unit_keeps_its_command_and_names_only_a_read_only_folder(single, folder, is_named):
+    installed = RELEASED_UNIT.read_text().replace("/opt/rivven/bin", "/usr/bin")
+    single.unit.write_text(installed)
+    allow_writes_to(Path(folder), single)
+    for _ in range(2):
+        update_unit(single)
+        assert "ProtectSystem=full" in single.unit.read_text() and single.command() == "/usr/bin/rivven"
+        assert (single.root / "rivven.service.previous").read_text() == installed
+        assert (single.root / "rivven.service.d/backup-folder.conf").exists() is is_named
+
+
+def test_edited_unit_is_updated_only_once_a_drop_in_has_the_edit(single):
+    edit = "[Service]\nEnvironment=TOKEN=private\n"
+    single.unit.write_text(RELEASED_UNIT.read_text() + edit)
+    with pytest.raises(CommandFailed, match="Environment") as raised:
+        update_unit(single)
+    assert "private" not in raised.value.reason and edit in single.unit.read_text()
+    drop_in = single.root / "rivven.service.d/override.conf"
+    drop_in.parent.mkdir()
+    drop_in.write_text(edit)
+    update_unit(single)
+    assert single.unit.read_text() == (ROOT / "deploy/rivven.service").read_text()
+    assert drop_in.read_text() == edit

@@ -1,0 +1,117 @@
+"""Updates the installed systemd unit and the drop-in of `rivven setup`, but never the operator's drop-ins."""
+
+from __future__ import annotations
+
+import re
+from pathlib import Path
+
+from rivven.core.private_files import write_for_service
+from rivven_cli.commands.config import UNIT_FILE, read_bundled_file
+from rivven_cli.exits import CommandFailed, Exit
+from rivven_cli.output import warn
+from rivven_cli.setup.backup_target import is_plain_path
+from rivven_cli.setup.service import Service
+
+_DEFAULT_COMMAND = "/opt/rivven/bin/rivven"
+
+_RETIRED_SETTINGS = f"""
+Documentation=file:///usr/share/doc/rivven/README.md
+ExecReload=/bin/kill -HUP $MAINPID
+ExecStartPre={_DEFAULT_COMMAND} config check /etc/rivven/rivven.yaml
+ProcSubset=pid
+ProtectProc=invisible
+ProtectSystem=strict
+StateDirectory=rivven
+TimeoutStopSec=45
+"""
+"""The lines that only the units of earlier releases have. Any other unknown line is the operator's."""
+
+_READ_ONLY = ("/usr", "/boot", "/efi", "/etc", "/opt/rivven")
+"""What the shipped unit keeps the service from writing to."""
+
+_BACKUP_DROP_IN = """\
+# Written by `rivven setup`. With the dash, the service also starts while the folder is missing.
+[Service]
+ReadWritePaths=-{folder}
+"""
+
+
+def update_unit(service: Service) -> str:
+    """Installs this version's unit, and returns what was done. Raises CommandFailed and OSError."""
+    if not service.unit.exists():
+        raise CommandFailed(f"{service.unit} does not exist", "run this on an installed node", Exit.NOT_FOUND)
+    installed = service.unit.read_text()
+    shipped = read_bundled_file(UNIT_FILE).replace(_DEFAULT_COMMAND, service.command())
+    _refuse_to_lose_edits(service, installed, shipped)
+    result = f"{service.unit} is up to date."
+    if installed != shipped:
+        previous = service.unit.with_suffix(".service.previous")
+        write_for_service(previous, installed.encode())
+        write_for_service(service.unit, shipped.encode(), public=True)
+        result = f"The unit is updated, and applies from the next start. The previous one is in {previous}."
+    allow_writes_to(_allowed_folder(service), service)
+    return result
+
+
+def allow_writes_to(folder: Path | None, service: Service) -> None:
+    """Lets the service write to this backup folder from its next start.
+
+    systemd inspects each path of `ReadWritePaths` at a start, and waits forever for a dead NFS server. So the
+    folder is named only if it would otherwise be read-only.
+    """
+    if folder is not None and not is_plain_path(folder):  # systemd would read a blank, a % or a new line.
+        reason = f"the backup's folder {str(folder)!r} is not a plain path of letters, digits and . _ -"
+        raise CommandFailed(reason, "mount it at another path, and name that with --backup", Exit.CONFIG)
+    drop_in = _backup_drop_in(service)
+    if folder is not None and _is_read_only(folder, service):
+        drop_in.parent.mkdir(exist_ok=True)
+        drop_in.parent.chmod(0o755)
+        write_for_service(drop_in, _BACKUP_DROP_IN.format(folder=folder).encode(), public=True)
+        warn(
+            f"warning: with this unit, the service cannot start while {folder} hangs:"
+            " see 'Under systemd' in docs/reference/backup-folder.md"
+        )
+    else:
+        drop_in.unlink(missing_ok=True)
+    service.control("daemon-reload")
+
+
+def _refuse_to_lose_edits(service: Service, installed: str, shipped: str) -> None:
+    """An edit may name another data directory, without which the broker would look new."""
+    retired = _RETIRED_SETTINGS.replace(_DEFAULT_COMMAND, service.command())
+    known = _settings_in(shipped, retired, *_read_drop_ins(service))
+    # Only keys are shown, because a value may be a secret.
+    edited = {line.partition("=")[0] for line in _settings_in(installed) if line not in known}
+    if edited:
+        raise CommandFailed(
+            f"{service.unit} has your own values for {', '.join(sorted(edited))}, so nothing was changed",
+            "copy those lines into a drop-in with `systemctl edit rivven`, and run this again",
+            Exit.REFUSED,
+        )
+
+
+def _is_read_only(folder: Path, service: Service) -> bool:
+    settings = _settings_in(service.unit.read_text(), *_read_drop_ins(service))
+    protections = [line for line in settings if line.startswith("ProtectSystem=")]
+    return protections[-1:] == ["ProtectSystem=strict"] or any(map(folder.is_relative_to, _READ_ONLY))
+
+
+def _allowed_folder(service: Service) -> Path | None:
+    drop_in = _backup_drop_in(service)
+    if not drop_in.exists():
+        return None
+    found = re.search(r"^ReadWritePaths=-(\S+)$", drop_in.read_text(), re.MULTILINE)
+    return Path(found[1]) if found else None
+
+
+def _backup_drop_in(service: Service) -> Path:
+    return service.unit.with_suffix(".service.d") / "backup-folder.conf"
+
+
+def _read_drop_ins(service: Service) -> list[str]:
+    return [path.read_text() for path in sorted(service.unit.with_suffix(".service.d").glob("*.conf"))]
+
+
+def _settings_in(*texts: str) -> list[str]:
+    lines = [line.strip() for text in texts for line in text.splitlines()]
+    return [line for line in lines if line and not line.startswith(("#", ";", "["))]
