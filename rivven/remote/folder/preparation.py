@@ -9,6 +9,7 @@ Root therefore follows only its own links, and then works on the one directory t
 from __future__ import annotations
 
 import os
+import re
 import stat
 from collections.abc import Iterator, Sequence
 from contextlib import ExitStack, contextmanager, suppress
@@ -21,6 +22,7 @@ from rivven.remote.folder.objects import LOST_AND_FOUND, MARKER, WORK, marker_co
 
 ROOT = Path("/")
 _OF_FILE_SYSTEMS = {LOST_AND_FOUND, ".snapshot", ".snapshots", ".zfs"}
+_OF_A_BACKUP = re.compile(r"owner|fence|backup|probe|imported|[0-9a-f-]{36}(\.[0-9]+)?")
 _PASSING = getattr(os, "O_PATH", os.O_RDONLY) | os.O_DIRECTORY | os.O_NOFOLLOW
 """Opens a directory on the way to the folder. With O_PATH that needs no right to read it."""
 
@@ -120,6 +122,8 @@ def _check_empty(folder: Path) -> None:
         if not folder.parent.is_dir():
             raise StartFailed(f"{folder.parent} does not exist", "mount the volume first", ExitCode.STORAGE)
     elif foreign := sorted(set(os.listdir(folder)) - _OF_FILE_SYSTEMS - {WORK}):
+        if "owner" in foreign and all(map(_OF_A_BACKUP.fullmatch, foreign)):
+            return  # It is a copy without the hidden marker, as by `cp -r DIR/*`.
         reason = f"{folder} is no backup folder, and is not empty: it holds {foreign[0]}"
         raise StartFailed(reason, f"name an empty directory, such as {folder / 'rivven'}", ExitCode.STORAGE)
 
