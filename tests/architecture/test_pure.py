@@ -85,6 +85,7 @@ PURE = (
     "!rivven.identity.installed_mechanisms",  # runs plug-ins in tasks
     "!rivven.identity.plugin_threads",  # runs plug-ins on threads
     "!rivven.identity.providers.provider_*",  # load and call the password provider
+    "!rivven.identity.providers.suspension_sharing",  # asks other nodes
     "!rivven.identity.oidc.stored_issuers",  # reads and writes a file
     "!rivven.identity.session*",  # ends live sessions
     "!rivven.identity.first_admin",  # names files
