@@ -30,7 +30,7 @@ _Process._spawn = spawn_unless_scarce
 
 @proves("DISK_NEARLY_FULL", "WORKER_CANNOT_START")
 def exhausted_machine(stage):
-    broker = PlainLoginBroker(stage.directory, extra=QUICK_LOGINS).patch(SCARCE_AT_WILL)
+    broker = PlainLoginBroker(stage.directory, extra=QUICK_LOGINS).patch(SCARCE_AT_WILL, after_imports=True)
     (scarce := broker.directory / "scarce").touch()
     with broker:
         findings_of(broker, thorough=True)  # The search of the audit trail needs a worker.
