@@ -105,9 +105,9 @@ class ConsumerInput:
         self.committed({}, count)
         self._undone = outcome if held else None
 
-    def note_recreated(self, partition: PartitionByName) -> None:
+    def note_recreated(self, partition: PartitionByName, start: int) -> None:
         """Notes that the partition's topic was created again, so that no outcome returns to an old offset."""
-        self.begins[partition] = 0
+        self.begins[partition] = start
         self.doubtful.pop(partition, None)
         self.offered.pop(partition, None)
 

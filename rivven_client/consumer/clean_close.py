@@ -13,7 +13,7 @@ import logging
 import signal
 import sys
 import threading
-from itertools import islice
+from itertools import chain, islice
 from typing import Any
 
 from rivven_client.consumer.buffer import RecordBuffer
@@ -36,6 +36,7 @@ class FrameWatch(ReaderWatch):
         self._failed_at: int | None = None
         """How many records had been delivered when a loop or block last ended in doubt."""
         self._reads_in_loop = False
+        self._reads_in_generator = False
         self._owner = _current_task()
 
     def note_owner(self) -> None:
@@ -62,18 +63,22 @@ class FrameWatch(ReaderWatch):
     def watch_loop(self) -> LoopWatch | None:
         """For `__iter__` and `__aiter__`: returns a watch if a `for` statement has called them."""
         self.note_reader()
-        loops = loops_of(islice(callers(inspect.currentframe()), 1, None))  # The first is `__iter__`.
+        frames = islice(callers(inspect.currentframe()), 1, None)  # The first is `__iter__`.
+        reader = list(islice(frames, 1))
+        loops = loops_of(chain(reader, frames))
+        self._reads_in_generator = any(each.f_code.co_flags & inspect.CO_GENERATOR for each in reader)
         self._reads_in_loop = bool(loops)
         return LoopWatch(loops, self.note_failure) if loops else None
 
     def close_is_clean(self) -> bool:
         """Whether a close by the caller shows success."""
-        if self._failed_at == self._buffer.count:
-            return False
         # The traceback of a BadValue keeps the iterator, so `LoopWatch` does not see that loop end.
         if self._reads_in_loop and self._buffer.bad_value_at == self._buffer.count:
             return False
         if sys.exception() is not None and sys.exception() is not self._handled:
+            return False
+        if self._failed_at == self._buffer.count:
+            self.doubts_generator = self._reads_in_generator
             return False
         thread = threading.current_thread()
         if thread is not self._thread:

@@ -285,20 +285,22 @@ class BatchReading:
         self._restart_recreated()
 
     def _restart_recreated(self) -> None:
-        """Go to the start of topics that were created again, and take back what was committed for them."""
+        """Reposition in the topics that have another id, and take back what was committed for them."""
         for topic in list(self._watch.recreated):
             partitions = self._partitions.positioned_in(topic)
             self.buffer.discard(set(partitions))
-            self._partitions.start_over(topic, self._watch.sizes[topic])
-            for partition in partitions:
-                self.input.note_recreated(partition)
+            resumes = topic in self._watch.restored and self._group is not None and not self._ending
+            offsets = self._partitions.restored_offsets(self.client, topic) if resumes else None
+            self._partitions.start_over(topic, self._watch.sizes[topic], offsets)
+            starts = {partition: self.ledger.processed[partition] for partition in partitions}
+            for partition, start in starts.items():
+                self.input.note_recreated(partition, start)
             self._store()
             if self._commits_automatically:
                 self._commit_lowered(partitions)
             elif self._group is not None and (self.input.transactional or self.input.committed_count):
                 with suppress(ClientFailed):  # The program's next commit includes them.
-                    starts = self._partitions.without_missing(dict.fromkeys(partitions, 0))
-                    self._partitions.commit(self.client, starts)
+                    self._partitions.commit(self.client, self._partitions.without_missing(starts))
             self._watch.recreated.discard(topic)
 
     def _consume(self, count: int, wait_s: float) -> list[Message]:
@@ -571,6 +573,12 @@ class BatchReading:
             self.input.note_redelivery(
                 self.buffer.count
             )  # No transaction may commit the output of those records.
+            if self.reader.doubts_generator and self._commits_automatically:
+                _log.warning(
+                    "the last record or batch of %s will be delivered again, because an exception may have "
+                    "ended the loop over a generator; if it was processed, call commit() before the `break`",
+                    self._topics,
+                )
 
     def _commit_and_close(self) -> None:
         client = self.client

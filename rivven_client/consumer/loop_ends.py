@@ -9,28 +9,30 @@ clean in four shapes:
 2. The loop is *asking* for an item, and a wrapper such as `islice` has run out. If that wrapper is a
    generator with a loop of its own, that loop's end must be clean too.
 3. The loop is in a generator, which is closed at its `yield`.
-4. The loop's function has just returned, and drops a generator that it has kept. Its frame is gone by then,
-   so this counts only for a function that can catch no exception.
+4. The loop's function, or a caller, has just returned, and drops a generator that it has kept. Their frames
+   are gone by then, so this counts only if none of them can have swallowed an exception.
 
 A shape that is missing here only repeats a record. So do not add ways to fail: `commit="on_next"` needs none.
 """
 
 from __future__ import annotations
 
-import dis
 import inspect
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass
 from functools import lru_cache
+from itertools import islice
 from types import CodeType, FrameType
+
+from rivven_client.consumer.control_flow import ControlFlow
 
 _BEFORE_HEAD = ("LOAD_", "PUSH_NULL", "KW_NAMES", "PRECALL", "CALL", "EXTENDED_ARG", "GET_ITER", "GET_AITER")
 """How the names of the instructions begin that wrap an iterator in a `for` statement."""
 _HEADS = frozenset({"FOR_ITER", "GET_ANEXT"})
 _DROPS = frozenset({"POP_TOP", "POP_ITER", "END_FOR"})
 _YIELDS = frozenset({"YIELD_VALUE", "RESUME"})
-_NEVER_GO_ON = ("RETURN_", "RAISE_", "RERAISE", "JUMP_FORWARD", "JUMP_BACKWARD")
 _GENERATORS = inspect.CO_GENERATOR | inspect.CO_ASYNC_GENERATOR
+_CALLERS_NOTED = 8
 
 
 @dataclass(slots=True)
@@ -40,18 +42,24 @@ class Loop:
     code: CodeType
     asking: range
     clean_ends: frozenset[int]
-    can_catch: bool
-    """Whether its function has a `try` or a `with`."""
+
+
+@dataclass(slots=True)
+class Call:
+    """Where a frame was when a loop began. It has the id, because the frame would keep the iterator alive."""
+
+    frame_id: int
+    code: CodeType
+    position: int
+    has_builtin_open: bool
 
 
 @dataclass(slots=True)
 class RunningLoop:
-    """A loop in one frame. Frames are named by their ids, because a frame would keep the iterator alive."""
+    """A loop, with its own frame and then the nearest callers."""
 
     loop: Loop
-    frame_id: int
-    caller_id: int
-    called_at: int | None
+    stack: list[Call]
 
 
 class LoopWatch:
@@ -68,21 +76,36 @@ class LoopWatch:
     def _has_ended_cleanly(self) -> bool:
         frames = {id(frame): frame for frame in callers(inspect.currentframe())}
         for running in reversed(self._loops):
-            frame, loop = frames.get(running.frame_id), running.loop
+            frame, loop = frames.get(running.stack[0].frame_id), running.loop
             if frame is None or frame.f_code != loop.code:
-                return _has_left_cleanly(running, frames.get(running.caller_id))
+                return _has_left_cleanly(running, frames)
             if frame.f_lasti not in loop.asking:
                 return frame.f_lasti in loop.clean_ends
         return True
 
 
-def _has_left_cleanly(running: RunningLoop, caller: FrameType | None) -> bool:
-    """Judges a loop whose frame does not run."""
+def _has_left_cleanly(running: RunningLoop, frames: dict[int, FrameType]) -> bool:
+    """Judges a loop whose frame does not run. `frames` has those that do, from the innermost."""
     if running.loop.code.co_flags & _GENERATORS:
         return True  # From Python 3.13 on, closing a generator at its `yield` need not run it.
-    # After an exception, its traceback keeps the frame until the caller has gone on.
-    has_returned = caller is not None and caller.f_lasti == running.called_at
-    return has_returned and not running.loop.can_catch
+    for frame in frames.values():
+        for depth, call in enumerate(running.stack):
+            if (call.frame_id, call.code) == (id(frame), frame.f_code):
+                # After an exception, its traceback keeps the frames until the caller has gone on.
+                has_returned = frame.f_lasti == call.position
+                return has_returned and not any(map(_may_swallow, running.stack[:depth]))
+        is_finalizer = frame.f_code.co_flags & _GENERATORS or frame.f_code.co_name == "__del__"
+        if not is_finalizer:  # Another function drops the generator, perhaps to clean up after a failure.
+            break
+    return False
+
+
+def _may_swallow(call: Call) -> bool:
+    return _flow_of(call.code).may_swallow(call.position, has_builtin_open=call.has_builtin_open)
+
+
+def _call_in(frame: FrameType) -> Call:
+    return Call(id(frame), frame.f_code, frame.f_lasti, "open" not in frame.f_globals)
 
 
 def callers(frame: FrameType | None) -> Iterator[FrameType]:
@@ -98,52 +121,28 @@ def loops_of(frames: Iterator[FrameType]) -> list[RunningLoop]:
     loops = []
     for frame in frames:
         if (loop := _loop_at(frame.f_code, frame.f_lasti)) is not None:
-            caller = frame.f_back
-            called_at = None if caller is None else caller.f_lasti
-            loops.append(RunningLoop(loop, id(frame), id(caller), called_at))
+            stack = frame, *islice(callers(frame), _CALLERS_NOTED)
+            loops.append(RunningLoop(loop, list(map(_call_in, stack))))
         # The event loop closes an async generator later, when its reader's frame no longer shows why.
         if not frame.f_code.co_flags & inspect.CO_GENERATOR:
             break
     return loops
 
 
+_flow_of = lru_cache(maxsize=32)(ControlFlow)
+
+
 @lru_cache(maxsize=256)
 def _loop_at(code: CodeType, position: int) -> Loop | None:
     """Returns the `for` statement that gets its iterator at this position, if there is one."""
-    instructions = list(dis.get_instructions(code))
-    # During a call, `f_lasti` may point into the cache behind its instruction.
-    ends = [instruction.offset for instruction in instructions[1:]] + [len(code.co_code)]
-    steps = {each.offset: (each, end) for each, end in zip(instructions, ends, strict=True)}
-    start = max(offset for offset in steps if offset <= position)
-    head, body = steps[start]
+    flow = _flow_of(code)
+    start = flow.offset_at(position)
+    head, body = flow.steps[start]
     while head.opname.startswith(_BEFORE_HEAD):
-        head, body = steps[body]
+        head, body = flow.steps[body]
     if head.opname not in _HEADS:
         return None
     clean = _DROPS | _YIELDS if code.co_flags & _GENERATORS else _DROPS
-    reached = _reached_without_exception(code, steps, head.offset)
-    clean_ends = frozenset(offset for offset in reached if steps[offset][0].opname in clean)
-    can_catch = any(instruction.opname == "PUSH_EXC_INFO" for instruction in instructions)
-    return Loop(code, range(start, body), clean_ends, can_catch)
-
-
-def _reached_without_exception(
-    code: CodeType, steps: dict[int, tuple[dis.Instruction, int]], start: int
-) -> set[int]:
-    """Follows the flow from `start`. `steps` has each instruction by its offset, with that of the next."""
-    handlers = dis.Bytecode(code).exception_entries  # type: ignore[attr-defined]
-    reached: set[int] = set()
-    waiting = [start]
-    while waiting:
-        offset = waiting.pop()
-        if offset in reached:
-            continue
-        reached.add(offset)
-        instruction, following = steps[offset]
-        if not instruction.opname.startswith(_NEVER_GO_ON):
-            waiting.append(following)
-        if instruction.opcode in dis.hasjrel:
-            waiting.append(instruction.argval)
-        if instruction.opname == "GET_ANEXT":  # An `async for` runs out through a handler.
-            waiting += [entry.target for entry in handlers if entry.start <= offset < entry.end]
-    return reached
+    reached = flow.reached_from(head.offset)
+    clean_ends = frozenset(offset for offset, name in reached.items() if name in clean)
+    return Loop(code, range(start, body), clean_ends)

@@ -169,12 +169,31 @@ class AssignedPartitions:
         """Returns the topic's partitions in the ledger."""
         return [partition for partition in self.ledger.received if partition[0] == topic]
 
-    def start_over(self, topic: str, size: int) -> None:
-        """Goes to the start of a topic that was created again, and drops what was kept of the old one.
+    def restored_offsets(self, client: Consumer, topic: str) -> Offsets | None:
+        """Returns the group's offsets in a restored topic, or None if the brokers do not tell them."""
+        parts = to_topic_partitions(self.positioned_in(topic))
+        if not parts:
+            return {}
+        try:
+            found = offsets_of(call_librdkafka(client.committed, parts, ANSWER_S_MAX))
+        except ClientFailed:
+            return None
+        # A commit for the replaced topic may have arrived after the restore, and would skip records.
+        return {
+            partition: offset
+            for partition, offset in found.items()
+            if offset not in (self.ledger.confirmed.get(partition), self.ledger.processed[partition])
+        }
+
+    def start_over(self, topic: str, size: int, restored: Offsets | None) -> None:
+        """Goes to the `restored` offsets or the start of a topic with another id, and forgets the old one.
 
         Its partitions are astray then, so no message from the old offsets is admitted.
         """
-        self._warn(f"{topic} was deleted and created again; reading goes on at its start")
+        if restored is None:
+            self._warn(f"{topic} was deleted and created again; reading goes on at its start")
+        else:
+            self._warn(f"{topic} was restored; reading goes on at the group's offsets")
         known = {*self.carried, *self._starts.chosen, *self.ledger.confirmed, *self.ledger.received}
         for partition in known | self.unpositioned:
             if partition[0] == topic:
@@ -184,7 +203,7 @@ class AssignedPartitions:
                 self.ledger.forget_confirmed(partition, goes_back=partition in self.ledger.received)
                 self._starts.note_recreated(partition)
         for partition in self.positioned_in(topic):
-            self.move(partition, 0)
+            self.move(partition, (restored or {}).get(partition, 0))
             if partition[1] >= size:
                 self.missing.add(partition)
                 self.ledger.confirm({partition: 0})  # So no commit is owed for it.

@@ -9,6 +9,9 @@ class ReaderWatch:
     observes = False
     """Whether the notes below have any effect."""
 
+    doubts_generator = False
+    """Whether the last close was not clean because of a generator, whose loop may well have succeeded."""
+
     def note_owner(self) -> None:
         """Notes the task that enters `async with`."""
 

@@ -201,9 +201,11 @@ class RecordReader:
         self._restart_recreated()
 
     def _restart_recreated(self) -> None:
-        """Goes to the start of the topics that were created again."""
+        """Repositions in the topics that have another id."""
         for topic in list(self._watch.recreated):
-            self._partitions.start_over(topic, self._watch.sizes[topic])
+            resumes = topic in self._watch.restored and self._group is not None
+            offsets = self._partitions.restored_offsets(self._consumer, topic) if resumes else None
+            self._partitions.start_over(topic, self._watch.sizes[topic], offsets)
             if self._group is None:
                 self._assign_again(topic)
             else:

@@ -10,6 +10,8 @@ client asks for the ids:
 A topic's first id is the one to which the consumer's offsets belong. Another id in the same cluster puts it
 into `recreated`, and the consumer starts it over. A late answer is safe: it only repeats records. So a wait
 is short, and after one in vain the consumer goes on without waiting until an answer has come.
+
+An id that returns means that a deletion was undone, which restores the group's offsets too.
 """
 
 from __future__ import annotations
@@ -67,6 +69,8 @@ class TopicWatch:
     ) -> None:
         self.recreated: set[str] = set()
         """The topics with a new id. The consumer removes each when it has started over."""
+        self.restored: set[str] = set()
+        """The topics whose present id is one that they had before."""
         self.ids: dict[str, UUID] = {}
         """The last id of each topic. Automatic commits name it, since they do not wait for an answer."""
         self.sizes: dict[str, int] = {}
@@ -77,6 +81,7 @@ class TopicWatch:
         self._every_s = every_s
         self._clusters: dict[str, str | None] = {}
         """The id of the cluster in which each topic had its id."""
+        self._seen_ids: set[UUID] = set()
         self._answers: dict[str, Future[Any]] = {}
         self._asked_at = self._record_at = self._refused_at = -math.inf
         self._refusal: ClientFailed | None = None
@@ -191,6 +196,9 @@ class TopicWatch:
             self.recreated |= {
                 topic for topic in changed if topic in self.ids and self._clusters[topic] == cluster
             }
+            self.restored.difference_update(changed)
+            self.restored |= {topic for topic, new in changed.items() if new in self._seen_ids}
+            self._seen_ids.update(changed.values())
             self._clusters |= dict.fromkeys(changed, cluster)
             self.ids |= changed
         self._waited_in_vain = self._warned = False

@@ -3,10 +3,12 @@
 # ruff: noqa: RET503, ASYNC100 - each shape is meant as it stands
 
 import asyncio
+import os
 import signal
 import threading
 from contextlib import aclosing, closing, nullcontext, suppress
 from itertools import chain, islice
+from types import FunctionType
 
 
 def work(fails=False):
@@ -162,6 +164,92 @@ def breaks_out_of_a_generator_that_it_keeps(consumer):
     for _ in values:
         break
     consumer.close()
+
+
+def breaks_out_of_a_kept_generator_with_a_file(consumer):
+    values = values_of(consumer)
+    with open(os.devnull, "ab") as file, open(str(os.devnull), mode="rb"):
+        for value in values:
+            file.write(value)
+            break
+
+
+def breaks_out_of_a_kept_generator_past_handlers_that_raise(consumer):
+    values = values_of(consumer)
+    with suppress(KeyError):
+        work(fails=True)
+    try:
+        for _ in values:
+            break
+    except KeyError as error:
+        raise ValueError from error
+    finally:
+        work()
+
+
+def lends_a_kept_generator(consumer):
+    values = values_of(consumer)
+    breaks(values)
+
+
+def breaks_out_of_a_kept_generator_in_an_unknown_block(consumer, commits=False):
+    values = values_of(consumer)
+    with suppress(KeyError):
+        for _ in values:
+            if commits:
+                consumer.commit()
+            break
+
+
+def fails_with_a_file(values):
+    with open(os.devnull):
+        for _ in values:
+            work(fails=True)
+
+
+def swallows_the_error_of_a_helper_with_a_file(consumer):
+    with suppress(KeyError):
+        fails_with_a_file(values_of(consumer))
+
+
+def swallows_the_error_of_a_lent_generator(consumer):
+    values = values_of(consumer)
+    with suppress(KeyError):
+        fails_with_a_file(values)
+
+
+def swallows_an_error_beside_a_file(consumer):
+    values = values_of(consumer)
+    with suppress(KeyError), open(os.devnull):
+        for _ in values:
+            work(fails=True)
+
+
+def swallows_an_error_instead_of_opening_a_file(consumer):
+    values = values_of(consumer)
+    with suppress(KeyError) if values else open(os.devnull):
+        for _ in values:
+            work(fails=True)
+
+
+def swallows_an_error_in_its_own_open(consumer):
+    names = globals() | {"open": lambda _: suppress(KeyError)}
+    FunctionType(fails_with_a_file.__code__, names)(values_of(consumer))
+
+
+def swallows_an_error_after_leaving_a_kept_generator(consumer):
+    values = values_of(consumer)
+    for _ in values:
+        break
+    with suppress(KeyError):
+        work(fails=True)
+
+
+def drops_a_failed_generator_in_its_next_step(consumer):
+    kept = [values_of(consumer)]
+    for step in (lambda: fails_with_a_file(kept[0]), lambda: kept.remove(kept[0])):
+        with suppress(KeyError):
+            step()
 
 
 def closes_in_except(consumer):

@@ -37,6 +37,9 @@ ROWS = {
         shapes.takes_one_from_an_expression,
         shapes.breaks_through_a_generators_finally,
         shapes.breaks_out_of_a_generator_that_it_keeps,
+        shapes.breaks_out_of_a_kept_generator_with_a_file,
+        shapes.breaks_out_of_a_kept_generator_past_handlers_that_raise,
+        shapes.lends_a_kept_generator,
         shapes.waits_for_a_record,
         shapes.breaks_after_an_inner_async_loop,
         shapes.returns_from_async_with,
@@ -55,6 +58,12 @@ ROWS = {
         shapes.swallows_an_error_around_nested_wrappers,
         shapes.swallows_the_error_of_a_generator,
         shapes.swallows_the_error_of_a_helper,
+        shapes.swallows_the_error_of_a_helper_with_a_file,
+        shapes.swallows_the_error_of_a_lent_generator,
+        shapes.swallows_an_error_beside_a_file,
+        shapes.swallows_an_error_instead_of_opening_a_file,
+        shapes.swallows_an_error_in_its_own_open,
+        shapes.drops_a_failed_generator_in_its_next_step,
         shapes.swallows_a_time_out,
     ],
     "after `break` or `return` in an `except` block of that loop": [
@@ -72,6 +81,7 @@ ROWS = {
     "after an end of that loop that it does not recognize as clean": [
         shapes.breaks_where_only_an_error_leads,
         shapes.drops_a_kept_generator,
+        shapes.swallows_an_error_after_leaving_a_kept_generator,
     ],
     ELSEWHERE: [shapes.closes_in_a_handler, shapes.closes_on_another_thread, shapes.closes_in_another_task],
 }
@@ -123,6 +133,15 @@ async def test_asyncio_close_commits_what_its_row_says(orders, row, shape):
         await anext(consumer)
         await shape(consumer)
     assert orders.committed() == promises()[row]
+
+
+@pytest.mark.parametrize("commits", [False, True])
+def test_break_that_looks_like_a_failure_warns_until_the_remedy_is_applied(orders, caplog, commits):
+    with orders.consumer() as consumer:
+        next(consumer)
+        shapes.breaks_out_of_a_kept_generator_in_an_unknown_block(consumer, commits)
+    assert orders.committed() == (2 if commits else 1)
+    assert caplog.text.count("call commit()") == (0 if commits else 1)
 
 
 def test_close_at_exit_leaves_the_record_in_hand(orders):

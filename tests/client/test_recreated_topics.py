@@ -47,6 +47,12 @@ class Topic:
         self.admin.delete_topic(self.name)
         self.create(values, partitions)
 
+    def undo_recreation(self):
+        [first] = [each for each in self.admin.deleted_topics() if each["topic"] == self.name]
+        self.admin.delete_topic(self.name)
+        self.admin.restore_topic(self.name, topic_id=first["id"])
+        self.write([10])
+
     def write(self, values, partition=0):
         with sync.PipelinedClient(**self.login) as client:
             for value in values:
@@ -268,6 +274,58 @@ def test_restored_topic_has_its_id_and_repeats_nothing(topic, caplog, in_group):
             topic.write([10])
         assert read(consumer, 1) == [10]
     assert WARNING not in caplog.text
+
+
+@pytest.mark.parametrize("commit", ["processed", "manual"])
+@pytest.mark.parametrize("between", [NEW[:1], NEW], ids=["shorter", "longer"])
+def test_member_resumes_at_the_groups_offset_after_a_recreation_is_undone(topic, commit, between):
+    with topic.consumer(commit=commit) as consumer:
+        read(consumer, 8)
+        consumer.commit()
+        with paused(consumer):
+            topic.recreate(between)
+        assert read(consumer, len(between)) == between
+        consumer.commit()
+        with paused(consumer):
+            topic.undo_recreation()
+        consumer.commit()
+        assert topic.committed() == {0: 8}
+        assert read(consumer, 3) == [8, 9, 10]
+        with paused(consumer):
+            topic.recreate()
+        assert read(consumer, 15) == NEW
+
+
+def test_commit_that_arrives_after_a_recreation_is_undone_skips_nothing(topic):
+    with topic.consumer(commit="manual") as consumer:
+        read(consumer, 2)
+        consumer.commit()
+        with paused(consumer):
+            topic.recreate()
+        read(consumer, 5)
+        consumer.commit()
+        with paused(consumer):
+            topic.undo_recreation()
+            consumer._reading.client.commit(offsets=[TopicPartition(topic.name, 0, 5)], asynchronous=False)
+        assert read(consumer, 11) == [*OLD, 10]
+
+
+def test_reader_of_the_command_resumes_after_a_recreation_is_undone(topic):
+    options = {"start": Start("earliest"), "group": topic.name}
+    with closing(RecordReader(topic.admin.connection, [topic.name], **options)) as reader:
+        client = reader._consumer
+        assert len(list(islice(reader, 10))) == 10
+        reader.mark_processed()
+        until(lambda: topic.committed() == {0: 10})
+        for change, first in ((topic.recreate, NEW[0]), (topic.undo_recreation, 10)):
+            client.pause(client.assignment())
+            change()
+            reader._check_topics()
+            values = []
+            while not values:
+                with suppress(Refused):  # It may have seen the topic missing.
+                    values.append(int(next(iter(reader)).value))
+            assert values == [first]
 
 
 def test_topic_that_was_recreated_while_the_broker_was_away_is_noticed(broker):
