@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Collection, Iterator, Sequence
 from contextlib import AbstractContextManager, contextmanager, suppress
+from itertools import takewhile
 from typing import cast
 
 import click
@@ -307,7 +308,7 @@ class ApplyPlan:
         return False
 
     def _place_rules(self, changes: list[PlannedChange], own: set[ResourceKey]) -> list[PlannedChange]:
-        """Moves the changes of data rules into one step, and has the broker judge it."""
+        """Moves the changes of data rules to their place, and has the broker judge each revision."""
         rules, subjects = self.rules, cast(SubjectHandler, self.handlers["schema"])
         step = [each for each in changes if each.key.kind == "rule"]
         if not step and not (compacts_with_new_key_schema(changes) and self._may_read_rules()):
@@ -315,8 +316,13 @@ class ApplyPlan:
         order = RuleOrder(self.site, changes, subjects, rules.parse_after(()), rules.parse_after(step))
         changes = order.sort_changes(own)
         if step:
-            at = changes.index(step[0])
-            rules.check_together(step, list_uncompacted_topics(changes[:at], self.site.namespace))
+            places = [at for at, each in enumerate(changes) if each.key.kind == "rule"]
+            at = places[0]
+            uncompacted = list_uncompacted_topics(changes[:at], self.site.namespace)
+            first = list(takewhile(lambda each: each.key.kind == "rule", changes[at:]))
+            if len(first) < len(places):
+                rules.check_together(first, uncompacted)
+            rules.check_together(step, uncompacted)
             rules.precedes_schemas = any(map(subjects.gains_versions, changes[at:]))
             if rules.precedes_schemas:
                 # The plan has judged the schemas under the masks in force, which are all that readers knew.

@@ -1,6 +1,6 @@
 """Finds the moment of an apply at which its data rules change.
 
-All changes of rules are one revision, but the rest of an apply is not part of it. So that no reader gets what
+The changes of rules are one revision, but the rest of an apply is not part of it. So that no reader gets what
 both the old and the new state keep from it, the rules change:
 
 | if for some topic the new rules | and the run                                 | the rules change |
@@ -10,9 +10,11 @@ both the old and the new state keep from it, the rules change:
 | hide less, or in another way    | registers a schema, which they may rest on  | after that       |
 | hide less                       | deletes the topic, or takes access away     | after that       |
 
-If the rules hide both more and less, what must precede them moves to the front. A run is refused only if a
-single change would have to be on both sides. So is one that changes the keys of a compacted topic in two
-ways, because the broker's dry runs judge each change against the present state only.
+If the rules hide both more and less, what must precede them moves to the front. If a change of access
+would have to be on both sides, the old and the new masks are in force together while it is made. Only there:
+it takes a second revision, and not all masks can be combined. Then the run is refused. So is one that changes
+the keys of a compacted topic in two ways, because the broker's dry runs judge each change against the present
+state only.
 """
 
 from __future__ import annotations
@@ -28,6 +30,7 @@ from rivven.rules.rule import DataRule, MaskField, Validate
 from rivven.rules.weakened_masks import lifted_masks
 from rivven_cli.applying.access import rule_of
 from rivven_cli.applying.access_changes import AccessChanges, Exposure
+from rivven_cli.applying.interim_masks import split_changes
 from rivven_cli.applying.mask_omissions import where_there_is_a_registry
 from rivven_cli.applying.resources import ApplySite, PlannedChange, ResourceKey
 from rivven_cli.applying.subjects import SubjectHandler
@@ -78,12 +81,14 @@ class RuleOrder:
         if not must_be_early and (shown.topics or going or only_deletes):
             return self._place_late(last)
         containers = [each for each in self._others if each.wanted and each.key.kind in _CONTAINERS]
-        first = [*containers, *early_schemas, *going, *self._list_restrictions(access, shown, hidden, last)]
+        restrictions = self._list_restrictions(access, shown, last)
+        interim, final = self._plan_revisions(restrictions, access, shown, hidden)
+        first = [*containers, *early_schemas, *going, *interim, *restrictions]
         keys = {each.key for each in first}
-        return [*first, *self._rules, *(each for each in self._others if each.key not in keys)]
+        return [*first, *final, *(each for each in self._others if each.key not in keys)]
 
     def _list_restrictions(
-        self, access: AccessChanges, shown: Exposure, hidden: Exposure, last: Collection[ResourceKey]
+        self, access: AccessChanges, shown: Exposure, last: Collection[ResourceKey]
     ) -> list[PlannedChange]:
         """Returns the changes of access that must precede the rules, with those that they need."""
         others = [each for each in self._others if each.key not in last]
@@ -101,10 +106,18 @@ class RuleOrder:
                 return rule_of(change.key).permission == "deny" or (ends_acl and access.is_open_without_acls)
             return change.key.kind == "role" and change.key.name in joined
 
-        found = [each for each in others if each.key in taking or is_needed(each)]
-        for change in found:
+        return [each for each in others if each.key in taking or is_needed(each)]
+
+    def _plan_revisions(
+        self, restrictions: Sequence[PlannedChange], access: AccessChanges, shown: Exposure, hidden: Exposure
+    ) -> tuple[list[PlannedChange], list[PlannedChange]]:
+        """Returns the changes of rules that precede the restrictions, and those that follow them."""
+        giving = [each for each in restrictions if access.may_give(each, hidden)]
+        can_overlap = not any(map(self._replaces_rule_on_write, self._patterns))
+        split = split_changes(self._rules) if giving and can_overlap else None
+        for change in restrictions:
             named = f"{change.key.kind} {change.key.name}" if change.key.kind != "acl" else "an ACL"
-            if access.may_give(change, hidden):
+            if split is None and change in giving:
                 why = f"may both give access to {hidden.topics[0]} and take it from {shown.topics[0]}"
             elif access.may_take_own_role(change):
                 why = "must precede them, but may take your own right to change them"
@@ -114,7 +127,15 @@ class RuleOrder:
                 f"the rules hide more of some data and less of {shown.topics[0]}, and the change of {named}"
                 f" {why}; take access away first, in a run that leaves the rules as they are"
             )
-        return found
+        return split or ([], self._rules)
+
+    def _replaces_rule_on_write(self, topic: str) -> bool:
+        """Together, the two rules could store records in a form that neither gives them."""
+        old, new = (
+            {rule.name for rule in _masks(cover.of(topic)) if not _is_on_read(rule)}
+            for cover in (self._before, self._after)
+        )
+        return bool(old - new and new - old)
 
     def _place_late(self, last: Collection[ResourceKey]) -> list[PlannedChange]:
         for at, each in enumerate(self._others):
@@ -235,7 +256,7 @@ def _list_lifted(old: TopicCover, new: TopicCover, topics: Iterable[str]) -> lis
         successors = new.of(topic)
         for rule in old.of(topic):
             # Nobody may unmask what is masked on write, so there any rule can stand in.
-            is_on_read = isinstance(rule.config, MaskField) and rule.config.when == "read"
+            is_on_read = _is_on_read(rule)
             if _has_unmatched([rule], [e for e in successors if e.name == rule.name or not is_on_read]):
                 found.append((rule.name, topic))
     return found
@@ -248,6 +269,10 @@ def _has_unmatched(rules: Sequence[DataRule], others: Sequence[DataRule]) -> boo
         if any(lifted_masks([rule], [])) and all(any(lifted_masks([rule], [twin])) for twin in twins):
             return True
     return False
+
+
+def _is_on_read(rule: DataRule) -> bool:
+    return isinstance(rule.config, MaskField) and rule.config.when == "read"
 
 
 def _masks(rules: Iterable[DataRule]) -> list[DataRule]:

@@ -1,4 +1,4 @@
-"""Data rules in `rivven apply`. All their changes are one revision, at the moment that `rule_order` finds."""
+"""Data rules in `rivven apply`. They change together, at the moment that `rule_order` finds."""
 
 from __future__ import annotations
 

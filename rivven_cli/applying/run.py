@@ -67,7 +67,8 @@ def apply_entries(
 ) -> None:
     """Plans the changes that the entries need, shows them, and makes them unless this is a dry run."""
     plan = ApplyPlan(ApplySite(session), entries, name, prune=prune, take_over=take_over)
-    runner, counts = ApplyRunner(plan), Counter(change.action for change in plan.changes)
+    actions = {change.key: change.action for change in plan.changes}  # A rule may change twice.
+    runner, counts = ApplyRunner(plan), Counter(actions.values())
     unchanged = len(plan.wanted) - counts["create"] - counts["change"]
     _name_places(session, plan)
     if output == "table":

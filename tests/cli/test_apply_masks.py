@@ -12,7 +12,7 @@ from tests.cli.in_process import QUICK_LOGINS, Terminal
 from tests.conformance.client import Client, fresh, read_all
 from tests.shipped.plain_logins import PlainLoginBroker
 from tests.shipped.registry import RegistryHttp, record, user_with
-from tests.shipped.tenants import api_of, make_tenant
+from tests.shipped.tenants import admin_of, api_of, make_tenant
 
 pytestmark = pytest.mark.slow
 
@@ -41,6 +41,15 @@ def rivven(broker, tmp_path, monkeypatch):
 @pytest.fixture
 def topic():
     return fresh("people").replace("-", "")
+
+
+@pytest.fixture
+def removes_its_rules(broker, topic):
+    """For the tests of `export`, whose warnings name only the first masked topics."""
+    yield
+    with admin_of(broker) as admin:
+        names = [each["name"] for each in admin.api.get("/v1/rules")["rules"] if topic in each["name"]]
+        admin.remove_data_rules(names)
 
 
 def mask(name, *topics, **config):
@@ -195,14 +204,59 @@ def test_reader_who_loses_access_never_sees_what_the_same_run_lifts(broker, rivv
     assert len(seen) == 3 and EMAIL not in "".join(seen)
 
 
-def test_role_is_refused_only_if_it_would_have_to_change_both_before_and_after_the_rules(rivven, topic):
-    def file(name, covered, *permissions):
-        rule = mask(name, covered, when="read", fields=["email"])
+@pytest.mark.parametrize("when", ["read", "write"])
+@pytest.mark.usefixtures("removes_its_rules")
+def test_one_run_corrects_a_field_and_moves_a_user_between_groups(rivven, topic, when):
+    def file(field, group):
+        user = {"name": topic, "password_file": "password", "groups": [group]}
+        return {"users": [user], "rules": [mask(topic, topic, when=when, fields=["card", field])]}
+
+    Path("password").write_text("A-long-passw0rd-for-tests")
+    Path("password").chmod(0o600)
+    apply(rivven, file("emial", "web"))
+    corrected = file("email", "mobile")
+    assert "2 to change, 0 to delete, 0 unchanged" in apply(rivven, corrected, "--dry-run").out
+    rivven("apply -f wanted.json", Exit.REFUSED)  # It still lifts a mask.
+    assert steps(rivven, corrected) == ["change rule", "change user", "change rule"]
+    assert steps(rivven, corrected) == []
+
+
+@pytest.mark.parametrize("renames", [False, True])
+@pytest.mark.usefixtures("removes_its_rules")
+def test_reader_who_moves_with_a_mask_sees_neither_topic_clear(broker, rivven, topic, monkeypatch, renames):
+    def file(covered):
+        return {
+            "topics": [{"name": topic}, {"name": other}],
+            "rules": [mask(covered if renames else topic, covered, when="read", fields=["email"])],
+            "roles": [{"name": eve.user, "permissions": [f"topic:{covered}:consume"]}],
+        }
+
+    other, own = f"{topic}x", f"--name {topic} --prune"
+    eve = user_with(broker, {f"topic:{topic}": ["consume"]})
+    apply(rivven, file(topic), own)
+    for name in (topic, other):
+        rivven(f"produce {name} '{PERSON}'")
+    seen, make = [], ApplyRunner._apply_changes
+    with Client(broker.connection(account=eve)) as client:
+
+        def make_and_read(runner, changes):
+            make(runner, changes)
+            seen.append(repr([read_all(client.fetch(name, 0).records) for name in (topic, other)]))
+
+        monkeypatch.setattr(ApplyRunner, "_apply_changes", make_and_read)
+        apply(rivven, file(other), own)
+    assert ["****" in each and EMAIL not in each for each in seen] == [True] * 3
+    assert steps(rivven, file(other), own) == []
+
+
+def test_role_is_refused_only_if_it_needs_both_masks_and_they_cannot_be_combined(rivven, topic):
+    def file(name, covered, *permissions, field="email"):
+        rule = mask(name, covered, when="read", fields=[field])
         return {"rules": [rule], "roles": [{"name": topic, "permissions": list(permissions)}]}
 
     own, new = f"--name {topic} --prune", f"{topic}a"
     apply(rivven, file(topic, topic, f"topic:{topic}:consume", f"rule:{topic}:unmask"), own)
-    assert f"role {topic}" in refusal(rivven, file(topic, new, f"topic:{new}:consume"), own)
+    assert f"role {topic}" in refusal(rivven, file(topic, new, f"topic:{new}:consume", field="phone"), own)
     renamed = file(new, topic, f"topic:{topic}:consume", f"rule:{new}:unmask")
     assert steps(rivven, renamed, own) == ["create rule", "delete rule", "change role"]
 
@@ -217,9 +271,7 @@ def test_new_member_in_a_tenant_may_lose_access_by_a_hidden_policy(broker, rivve
         apply(terminal, file(topic))
     moved = file(f"{topic}a", "group:interns")
     assert steps(rivven, moved) == ["change rule", "create member"]
-    assert "take access away first" in apply(in_tenant, moved, code=Exit.REFUSED).err
-    assert steps(in_tenant, file(topic, "group:interns")) == ["create member"]
-    assert steps(in_tenant, moved) == ["change rule"]
+    assert steps(in_tenant, moved) == ["change rule", "create member", "change rule"]
 
 
 def test_schemas_go_to_both_sides_of_the_rules(rivven, topic):
