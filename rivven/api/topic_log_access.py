@@ -48,7 +48,7 @@ from rivven.log.bulk_append import NOT_APPENDED, AppendPass, can_bulk_append
 from rivven.log.file_spans import FileSpan
 from rivven.log.producers import SentBatch, SequenceRefused
 from rivven.log.reader import TimestampAndOffset
-from rivven.protocol.namespaces import realm_of
+from rivven.protocol.namespaces import realm_of, strip_namespace_prefix
 from rivven.protocol.primitives import Buffer
 from rivven.protocol.schema import NULL_UUID
 from rivven.records.batch import (
@@ -695,11 +695,8 @@ class TopicHandle:
             if context.masks is None:
                 context.masks = {}
             masks = context.masks[partition] = self.masks(context, audited=True)
-            if masks and context.client_id == UNMASKED_READER:
-                raise RivvenError(
-                    "the topic is masked for this client, which needs unmasked records",
-                    ErrorCode.TOPIC_AUTHORIZATION_FAILED,
-                )
+            if masks and context.client_id == UNMASKED_READER and not _holds_position(self.name):
+                raise _masked_error()
             if masks:
                 bytes_max = rules.stored_bytes_max(context, bytes_max, at_least_one=at_least_one)
         spans = spans and not masks  # Masks look into the batches, as transactions do.
@@ -716,6 +713,8 @@ class TopicHandle:
         if masks and buffers:
             assert rules is not None and context is not None
             masked = await rules.answer(context, masks, buffers, room, records_max, at_least_one=at_least_one)
+            if context.client_id == UNMASKED_READER and not b"".join(buffers).startswith(masked):
+                raise _masked_error()
             return [masked] if masked else [], len(masked), aborted
         return buffers, size, aborted
 
@@ -862,6 +861,21 @@ async def _read_tiers(
             # A segment may have gone during the read, which must not make the consumer give up its position.
             if not partition.log_start_offset <= offset < partition.local_start_offset:
                 raise
+
+
+def _holds_position(topic: str) -> bool:
+    """Whether it is a source's position topic, which `UNMASKED_READER` gets while no mask changes it.
+
+    In other topics that answer would tell whether a hidden value equals its mask, such as a number that is 0.
+    """
+    return strip_namespace_prefix(topic).startswith("connect.") and topic.endswith(".position")
+
+
+def _masked_error() -> RivvenError:
+    return RivvenError(
+        "the topic is masked for this client, which needs unmasked records",
+        ErrorCode.TOPIC_AUTHORIZATION_FAILED,
+    )
 
 
 async def _read_local(

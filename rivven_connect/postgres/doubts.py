@@ -67,20 +67,21 @@ def doubts_of_settings(table: str, topic: TopicState) -> list[str]:
     doubts = []
     if topic.expiry is None:
         doubts.append(
-            f"the runner cannot tell whether {topic.name} expires, and so loses rows of {table}; give it "
-            f"DESCRIBE_CONFIGS on the topic, which needs {_KEEP}"
+            f"the runner cannot tell whether {topic.name} expires; if it does, a replay lacks rows of "
+            f"{table}; give the runner DESCRIBE_CONFIGS on the topic, which needs {_KEEP}"
         )
     elif topic.expiry:
         doubts.append(
             f"{topic.name} expires ({topic.expiry}): a replay then lacks rows of {table}, and a new snapshot "
             f"cannot delete them from sinks; set {_KEEP}"
         )
-    if topic.masks.on_read:
+    if topic.masks.keys_on_read:
         doubts.append(f"the runner reads {topic.name} masked, so a new snapshot stops {table}; {UNMASK}")
     if topic.masks.tokens is None:
         doubts.append(
-            f"the runner cannot tell whether the broker masks the keys of {topic.name}, and so strands rows "
-            f"of {table}; it needs `consume` on the topic, and an `admin.url` that answers"
+            f"the runner cannot tell whether the broker masks the keys of {topic.name}; if it does, old "
+            f"rows of {table} may stay there; the runner needs `consume` on the topic, and an `admin.url` "
+            "that answers"
         )
     return doubts
 

@@ -10,6 +10,7 @@ raises that failure before anything is committed.
 
 from __future__ import annotations
 
+import secrets
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from concurrent.futures import Future
 from contextlib import closing, suppress
@@ -22,6 +23,7 @@ import msgspec
 from confluent_kafka import OFFSET_BEGINNING, Consumer, KafkaError, KafkaException, Message, TopicPartition
 from confluent_kafka.admin import AclOperation, AdminClient, OffsetSpec, TopicDescription
 
+from rivven.rules.outcomes import MARKED_READER, WITHHELD_HEADER
 from rivven_client.admin.topics import (
     create_topic,
     offsets_at,
@@ -273,10 +275,10 @@ class Outbox:
                 f"the topic {self.topic} holds no position that can be read for this source; {START_OVER}"
             ) from None
 
-    def _consumer(self, *, ends: bool = False) -> Consumer:
+    def _consumer(self, client_id: str, *, ends: bool = False) -> Consumer:
         settings = {
             "group.id": self._id,  # librdkafka demands one; nothing is committed.
-            "client.id": UNMASKED_READER,  # Masked records would give false keys, and no position.
+            "client.id": client_id,
             "enable.auto.commit": False,
             "isolation.level": "read_committed",
             "auto.offset.reset": "earliest",
@@ -288,7 +290,7 @@ class Outbox:
 
     def _last_position(self, start: int, end: int) -> bytes | None:
         stored, heard = None, monotonic()
-        with closing(self._consumer()) as consumer:
+        with closing(self._consumer(UNMASKED_READER)) as consumer:
             consumer.assign([TopicPartition(self.topic, 0, start)])
             while True:
                 self._check(heard)
@@ -309,20 +311,40 @@ class Outbox:
                     stored = message.value() if message.key() == b"position" else stored
 
     def read(self, topic: str) -> Iterator[tuple[bytes | None, bytes | None, int]]:
-        """Yields each committed record's key, value and partition. Call it outside a transaction."""
+        """Yields each committed record's key, value and partition. Call it outside a transaction.
+
+        Values may be masked. Raises ReadsMasked if a key may be, or a record is withheld.
+        """
+        if not self._masks_only_values(topic):
+            for message in self._messages(topic, UNMASKED_READER):
+                yield message.key(), message.value(), message.partition() or 0
+            return
+        mark = secrets.token_hex(8)
+        for message in self._messages(topic, MARKED_READER + mark):
+            if message.key() is None and message.headers() == [(WITHHELD_HEADER, mark.encode())]:
+                raise _reads_masked(topic)
+            yield message.key(), message.value(), message.partition() or 0
+        if not self._masks_only_values(topic):  # The rules may have changed meanwhile.
+            raise _reads_masked(topic)
+
+    def _masks_only_values(self, topic: str) -> bool:
+        masks = self.topic_states.masks(topic)
+        return masks.on_read and not masks.keys_on_read
+
+    def _messages(self, topic: str, client_id: str) -> Iterator[Message]:
         numbers = partition_numbers(self._connection, topic)
         ends = offsets_at(self._connection, topic, numbers, OffsetSpec.latest())
         if not (ends := {number: end for number, end in ends.items() if end}):
             return
         heard = monotonic()
-        with closing(self._consumer(ends=True)) as consumer:
+        with closing(self._consumer(client_id, ends=True)) as consumer:
             consumer.assign([TopicPartition(topic, number, OFFSET_BEGINNING) for number in ends])
             while ends:
                 self._check(heard)
                 for message in consumer.consume(1000, 0.05):
                     number = message.partition() or 0
                     if (error := message.error()) is None:
-                        yield message.key(), message.value(), number
+                        yield message
                         heard = monotonic()
                     elif error.name() == "TOPIC_AUTHORIZATION_FAILED":
                         raise denied_read(self._connection, topic, error)
@@ -443,8 +465,12 @@ def denied_read(connection: Connection, topic: str, error: KafkaError) -> Except
     """Returns why an unmasked read was denied. The error is the same for a mask and a missing right."""
     allowed = _allowed_operations(connection, topic)
     if allowed is not None and AclOperation.READ in allowed:
-        return ReadsMasked(f"the runner reads {topic} masked, and so not as the source wrote it; {UNMASK}")
+        return _reads_masked(topic)
     return from_kafka_error(error, f"reading {topic}")
+
+
+def _reads_masked(topic: str) -> ReadsMasked:
+    return ReadsMasked(f"the runner reads {topic} masked, and so not as the source wrote it; {UNMASK}")
 
 
 def _allowed_operations(connection: Connection, topic: str) -> Sequence[object] | None:

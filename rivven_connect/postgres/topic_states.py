@@ -34,6 +34,8 @@ class TopicMasks(NamedTuple):
     """Empty if the broker stores keys as they are sent. Otherwise it differs when their tokens do."""
     on_read: bool = False
     """Whether the runner reads the topic masked."""
+    keys_on_read: bool = False
+    """Whether a mask on read may give the runner other keys than the stored ones."""
     erased: bool = False
     """Whether an erasure order may have removed single records."""
     detection: str | None = None
@@ -89,7 +91,7 @@ class TopicStates:
                 starts[name],
                 ends[name],
                 expiries.get(name),
-                self._masks(name),
+                self.masks(name),
             )
             for name, each in described.items()
         }
@@ -126,7 +128,8 @@ class TopicStates:
                 found[each.name] = _expiry_of({key: entry.value for key, entry in entries.items()})
         return found
 
-    def _masks(self, topic: str) -> TopicMasks:
+    def masks(self, topic: str) -> TopicMasks:
+        """Asks the Admin API, unless it has recently failed or refused."""
         paused_until = max(self._api_paused_until, self._masks_paused_until.get(topic, 0))
         if not self._connection.profile.admin_url or monotonic() < paused_until:
             return TopicMasks()
@@ -144,7 +147,8 @@ class TopicStates:
             return TopicMasks()
         only_detects = answer["on_detection"] and not tokens
         detection = answer.get("key_form", SOME_TOKENS) if only_detects else ""
-        return TopicMasks(tokens, answer["on_read"], answer.get("erased", False), detection)
+        keys_on_read = answer.get("keys_on_read", answer["on_read"])  # 0.8.0 does not give it.
+        return TopicMasks(tokens, answer["on_read"], keys_on_read, answer.get("erased", False), detection)
 
 
 def _tokens_of(api: AdminApi, topic: str, answer: Mapping[str, Any]) -> str:

@@ -13,6 +13,7 @@ from rivven_client.profile import Profile
 from rivven_connect.config import SourceEntry, section
 from rivven_connect.postgres import capture, stopped_tables
 from rivven_connect.postgres.dry_run import check_source
+from tests.conformance.client import Client
 from tests.connect.postgres import Postgres
 from tests.connect.shop import Shop, line_of
 from tests.features.transforms.runners import CommittedReader, Runner
@@ -301,13 +302,42 @@ def test_other_tokens_of_the_broker_stop_the_table_until_its_topic_is_replaced(s
             has_no_doubt(shop)
 
 
-def test_source_does_not_read_its_own_topics_masked(shop, admin):
+@pytest.fixture
+def account(shop, admin):
+    """A runner that may not unmask."""
     account = Account(shop.name, "A long password 4 the runner")
     topics = (f"topic:connect.{shop.name}.position", f"topic:{shop.name}.*")
     rights = {topic: ["create", "produce", "consume"] for topic in topics}
     admin.put_user(account.user, account.password)
     admin.create_role(shop.name, rights | {f"transactional-id:connect.{shop.name}": ["produce"]})
     admin.grant(shop.name, f"user:{account.user}")
+    return account
+
+
+@pytest.mark.parametrize("more", [{}, {"patterns": [{"name": "email"}]}], ids=["fields", "patterns"])
+def test_source_runs_under_a_mask_that_changes_neither_keys_nor_position(shop, admin, account, more):
+    with broker_mask(admin, shop, "*", key="clear", fields=["id", "note"], **more):
+        with shop.streaming(account=account):
+            has_doubt(shop, "DESCRIBE_CONFIGS")
+            assert "masked" not in doubts(shop)
+        shop.sql("delete from orders where id = 1")
+        with shop.streaming(account=account, resnapshot={"orders": 1}):
+            assert operations(shop.agrees()) == "rrdr"
+
+
+def test_source_stops_if_a_mask_with_clear_keys_changes_its_position_or_withholds(shop, admin, account):
+    with shop.streaming(account=account):
+        shop.agrees()
+    position = f"connect.{shop.name}.position"
+    with broker_mask(admin, shop, position, key="clear", fields=["lsn"]):
+        assert f"reads {position} masked" in shop.refusal(account=account)
+    with Client(shop.broker.connection()) as client:
+        client.produced(shop.topic, b'{"note": no JSON')
+    with broker_mask(admin, shop, key="clear"):
+        assert f"reads {shop.topic} masked" in shop.refusal(account=account, resnapshot={"orders": 1})
+
+
+def test_source_does_not_read_its_own_topics_masked(shop, admin, account):
     with shop.streaming(account=account):
         has_doubt(shop, "DESCRIBE_CONFIGS")
     shop.sql("delete from orders where id = 1")

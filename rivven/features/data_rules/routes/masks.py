@@ -35,6 +35,7 @@ class MaskedColumns(BaseModel):
 
 class TopicMasks(BaseModel):
     on_read: bool = Field(description="The caller reads it masked. For an import: it has a mask.")
+    keys_on_read: bool = Field(description="One of those masks turns keys into tokens.")
     on_write: bool = Field(description="A mask changes records before they are stored.")
     on_detection: bool = Field(description="Personal data that is detected is stored masked.")
     write_mask_removed_ms: int | None = Field(
@@ -124,6 +125,9 @@ async def topic_masks(
     return TopicMasks(
         columns=columns,
         on_read=bool(on_read),
+        keys_on_read=any(
+            isinstance(rule.config, MaskField) and rule.config.key == "token" for rule in on_read or ()
+        ),
         on_write=any(isinstance(config, MaskField) for config in configs),
         on_detection="mask" in actions,
         write_mask_removed_ms=_find_write_mask_removal(metadata.image, topic),
