@@ -10,7 +10,7 @@ from contextlib import closing, suppress
 import pytest
 from confluent_kafka import Consumer, TopicPartition
 
-from tests.cli.in_process import run_command
+from rivven.remote.folder.objects import MARKER
 from tests.features.tiered_storage.backups import lose_disks, restore
 from tests.generated.backup.application import SECONDS, read_topics
 from tests.generated.backup.folder import Folder
@@ -94,9 +94,9 @@ class CopiedHistory(BackupHistory):
             lose_disks(self.node, self.directory / "kept"),
         )
         volume = self.directory / "volume"
+        shutil.copy(volume / MARKER, self.copy)
         shutil.rmtree(volume)
         self.copy.rename(volume)
-        run_command(["remote", "init-folder", str(volume), "--same-disk"])
         done = restore(self.node, *options)
         if done.returncode:
             # The metadata and the heartbeat were both read before the expiry, so nothing explains the gap.
@@ -117,6 +117,7 @@ class CopiedHistory(BackupHistory):
         for name, read in read_topics(self.node, NOT_TIERED).items():
             self.topics[name].assert_matches(read, complete_ms)
         self._assert_no_order_is_skipped(complete_ms)
+        self.node.kill()  # A clean stop would wait for the folder.
 
     def play(self, seed):
         self.random.seed(seed)

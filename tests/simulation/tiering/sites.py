@@ -175,7 +175,7 @@ async def restored(old, place):
     keys, operator.threads = Keys(0), Threads(operator.random)
     keys.waiting = dict
     directory = LogDirectory.open("/data", site.disks[1], operator.threads, site, node_id=1, keys=keys)
-    downloads = DownloadPlan(restoration, operator.random.choice([0, 1 << 40]))
+    downloads = DownloadPlan(restoration, room=0 if owner.generation % 2 else 1 << 40)
     await _restore_logs(SimpleNamespace(directory=directory, topic_keys=keys), restoration, downloads)
     await directory.close()
     site.disks[1].restart()
