@@ -53,7 +53,7 @@ def syslog_server_that_is_down(stage):
             stage.see_gone(broker)
 
 
-@proves("KEY_AWAITS_DELETION", "KEYS_UNAVAILABLE", "REPLICAS_OFFLINE", cluster=True)
+@proves("KEY_AWAITS_DELETION", "KEYS_UNAVAILABLE")
 def key_that_is_scheduled_for_deletion(stage):
     pytest.importorskip("boto3", reason="boto3 is not installed")
     from tests.interop.key_services import kms_section
@@ -61,8 +61,7 @@ def key_that_is_scheduled_for_deletion(stage):
 
     with ScriptedKms() as kms:
         extra = QUICK_LOGINS | {"storage": kms_section(kms.url, stage.directory)}
-        with ShippedCluster(stage.directory / "nodes", 1, extra=extra) as cluster:
-            broker = cluster[1]
+        with PlainLoginBroker(stage.directory / "node", extra=extra) as broker:
             key = kms.make()  # Without its own key, the node would not start at all.
             with Client(make_tenant(broker, "acme", key=key.arn).connection()) as client:
                 client.produced(client.create_topic(), b"tea")
@@ -77,3 +76,24 @@ def key_that_is_scheduled_for_deletion(stage):
             key.state, key.deletion = "Enabled", None
             broker.until(lambda: not asks_provider_and_finds_deletion())
             stage.see_gone(broker)
+
+
+@proves("REPLICAS_OFFLINE", cluster=True)
+def damaged_log_without_another_replica(stage):
+    with ShippedCluster(stage.directory, 1, extra=QUICK_LOGINS) as cluster:
+        node, topic = cluster[1], cluster.create_topic(replicas=[[1]])
+        with cluster.client() as client:
+            cluster.until(lambda: client.list_offset(topic, -1).error_code == 0, "a leader that serves")
+            client.produced(topic, b"first")
+            [segment] = node.directory.rglob(f"{client.topic_id(topic)}-0/*.log")
+        assert node.stop() == 0
+        saved = segment.rename(stage.directory / "saved-segment")
+        node.start()
+        with cluster.client() as client:
+            client.fetch(topic, 0)  # A log is opened at its first use.
+        [finding] = stage.see(node)
+        assert finding.nodes == (1,)
+        assert node.stop() == 0
+        saved.rename(segment)
+        node.start()
+        stage.see_gone(node)
