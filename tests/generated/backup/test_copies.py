@@ -117,7 +117,6 @@ class CopiedHistory(BackupHistory):
         for name, read in read_topics(self.node, NOT_TIERED).items():
             self.topics[name].assert_matches(read, complete_ms)
         self._assert_no_order_is_skipped(complete_ms)
-        self.node.kill()  # A clean stop would wait for the folder.
 
     def play(self, seed):
         self.random.seed(seed)
