@@ -93,8 +93,11 @@ def status(session: CliSession, path: Path | None, output: str) -> None:
         from rivven.features.tiered_storage.backup.restore import offline_status
 
         with start_failures():
-            # It has the same fields, except for those about a running node.
-            found = cast("RemoteStatus", offline_status(load_config(path, False, {})))
+            offline = offline_status(load_config(path, False, {}))
+        if not offline["complete_verified"]:
+            warn(_UNVERIFIED)
+        # It has the same fields, except for those about a running node.
+        found = cast("RemoteStatus", offline)
     if output == "table" and found.get("rehearsal"):
         show_rehearsal_status(found, _time)
     elif output == "table":
@@ -107,8 +110,6 @@ def status(session: CliSession, path: Path | None, output: str) -> None:
     if count := found.get("damaged_objects"):
         warn(f"a restore would fail: {count} objects of the backup are missing or altered")
     _warn_of_excluded(found.get("excluded_topics"))
-    if found.get("complete_verified") is False:
-        warn(_UNVERIFIED)
     if _has_fault(found, "foreign_prefix"):
         warn(f"the {place} is another cluster's, and so is any backup that is shown here")
     if _has_fault(found, "superseded"):
