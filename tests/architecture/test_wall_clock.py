@@ -51,7 +51,8 @@ JUDGE_BY_THE_DATE = {
         features.rest.produce rights.cedar.engine""",
     "show an age or a period": """
         api.quorum background.usage_history features.tenants.usage.audit_events
-        features.tiered_storage.backup.bucket_check
+        features.tiered_storage.backup.bucket_check features.tiered_storage.backup.copy_status
+        features.tiered_storage.start
         features.tiered_storage.backup.writer http.admin.messaging.source_connectors http.console.transactions
         http.views.lag_explanation http.metrics_exposition telemetry.usage_history transactions.service""",
     "notice a wrong clock, or a date that one has written": """

@@ -197,7 +197,7 @@ class Restoration:
         start = max((each.start for each in self.histories.of((topic.topic_id, index))), default=0)
         config = self.config_of(topic)
         expires = config.deletes and config.retention_ms >= 0
-        before_ms = self._store.clock.now_ms() - config.retention_ms if expires else 0
+        before_ms = self._store.clock.expiry_ms() - config.retention_ms if expires else 0
         archive.head = without_expired_start(loaded, stored, start, before_ms)
         with suppress(Altered):  # The check of the pieces reports a damaged page.
             archive.head = await without_missing_end(archive, stored)
