@@ -208,7 +208,8 @@ def _records(key, needs, query, body=None):
 
     def send(session, ids, _random):
         url = f"{path.format(topic=ids['name'])}?{query}"
-        answer = session.ask(method, url, body, {"Content-Type": media_type("text")})
+        content_type = "text/plain" if isinstance(body, bytes) else media_type("text")
+        answer = session.ask(method, url, body, {"Content-Type": content_type})
         said = f"{answer.status} {answer.text[:400]}"
         assert answer.status in (200, 403), f"{key}: {said}"
         return answer.status == 200, said
