@@ -10,7 +10,7 @@ from collections.abc import Callable, Mapping
 from functools import partial
 
 from rivven.telemetry.fsync_latency import RecentCommits, WalState
-from rivven.telemetry.instruments import Gauge
+from rivven.telemetry.instruments import Counter, Gauge
 from rivven.telemetry.registry import Registry
 
 COMMIT_FILES_BUCKETS = (1, 2, 5, 10, 20, 50, 100, 200, 500, 1000)
@@ -288,7 +288,7 @@ class StorageMetrics(Registry):
     def _define_compaction(self) -> None:
         self.is_worker_start_failing = False
         """True from a failed start of a worker process until the health check has started one."""
-        self._worker_start_failures = self._counter(
+        self._worker_start_failures: Counter = self._counter(
             "rivven_worker_start_failures_total",
             "Worker processes that could not start; compaction and lookups by time need them.",
         ).labelled()

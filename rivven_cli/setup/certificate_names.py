@@ -23,11 +23,11 @@ class InheritedNames:
         names = [] if certificate is None else pki.alternative_names(certificate)
         self._dns_names = [each.value for each in names if isinstance(each, x509.DNSName)]
         self._addresses = [str(each.value) for each in names if isinstance(each, x509.IPAddress)]
-        sections = filter(None, (source.config.admin, source.config.rest))
+        admin, rest = source.config.admin, source.config.rest
+        configured = [*(admin.names if admin else ()), *(rest.names if rest else ())]
         self._configured = [
             name
-            for section in sections
-            for name in section.names
+            for name in configured
             if name not in (source.host, host) and certificate is not None and covers_host(certificate, name)
         ]
 
