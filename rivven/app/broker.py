@@ -103,7 +103,6 @@ class Broker:
         rotated = f.data_rules.secret, f.transforms.secret, f.bridges.secret, f.erasure.secret
         start_tokens(s, rotated, f.tiered_storage.secret)
         s.questions.add(ListSecrets.answered_by(SecretReporter(s, stored=not self.role.alone).answer))
-        f.tiered_storage.start_backup()
         users = s.authentication.users  # The token of a transform can depend on a role.
         s.roles = open_roles(
             s.config, s.metadata, users, s.tasks, s.metrics, lambda: s.sessions.recheck_soon("")
@@ -112,6 +111,7 @@ class Broker:
         open_realms(s, lambda: f.tenants.realm_builder, f.transforms.judge_token)
         s.chain = build_chain(s)
         watch_reused_names(s)
+        f.tiered_storage.start_backup()  # Each snapshot must have the suspensions.
         follow_denials(s)
         s.realms.start()
         f.tenants.start()

@@ -147,7 +147,7 @@ class DepartureService:
 
     def start(self) -> None:
         """Compares the files with those of the last run. Call it before any login."""
-        if self._config.auth.users_file is not None and not self._path.exists():
+        if self._config.auth.users_file is not None and not self._leavers.remembers_files:
             self._leavers.assume_file_owners(self._users.find, self._metadata.image)
         if self._leavers.departures:
             self._leavers.forget_ended(self._metadata.image)
@@ -257,6 +257,14 @@ class DepartureService:
     def suspensions(self) -> list[Departure]:
         """Returns the departures of the provider's entries that have an id."""
         return self._leavers.shared_departures()
+
+    def export_directory_users(self) -> str:
+        """Returns the provider's part of the stored names for a backup, or an empty text if there is none."""
+        departures = [each for each in self._leavers.departures if each.cause == "provider"]
+        if not (departures or self._leavers.present["provider"]):
+            return ""
+        provided = self._leavers.stored(self._metadata.image).provided
+        return _encode(StoredNames(provided=provided, further_departures=departures)).decode()
 
     def learn(self, told: Sequence[Departure], *, is_starting: bool) -> None:
         """Takes the `suspensions` of other nodes."""

@@ -145,6 +145,11 @@ class Leavers:
     def departed_groups(self) -> frozenset[str]:
         return frozenset(self._groups_left_at)
 
+    @property
+    def remembers_files(self) -> bool:
+        """Whether it knows a name from a file. A restored node knows only the provider's."""
+        return bool(self.present["file"]) or any(each.cause == "file" for each in self._since)
+
     def __contains__(self, departure: Departure) -> bool:
         return departure in self._since
 

@@ -7,13 +7,23 @@ from contextlib import contextmanager
 import pytest
 from confluent_kafka import KafkaException
 
-from tests.cli.in_process import Terminal
+from tests.cli.in_process import Terminal, run_command
+from tests.cluster.processes import Machine
 from tests.conformance.web import web_of
 from tests.features.data_rules.masks import mask, ok
+from tests.features.tiered_storage.backups import (
+    FEW_PARTITIONS,
+    backed_up,
+    lose_disks,
+    restore,
+    wait_for_backup,
+)
 from tests.interop import with_confluent as confluent
 from tests.interop.samples import samples
 from tests.shipped.cluster import ShippedCluster
+from tests.shipped.command import execute
 from tests.shipped.connection import Account
+from tests.shipped.earlier import RELEASED, program_of
 from tests.shipped.plain_logins import PlainLoginBroker
 from tests.shipped.slapd import GROUPS, Slapd, account, dn_of
 from tests.shipped.trail import events
@@ -299,6 +309,85 @@ def test_standby_with_other_ids_suspends_also_on_restarted_and_new_nodes_and_end
             primary.start()
             standby.stop()
             cluster.until(lambda: statuses() == {200})
+
+
+@pytest.mark.cluster
+@pytest.mark.timeout(300)
+def test_bare_majority_starts_and_learns_the_suspensions(slapd, tmp_path):
+    with ShippedCluster(tmp_path, settings=SETTINGS, extra=auth(slapd, 1)) as cluster:
+        cluster[3].stop()
+        slapd.add_user("yan")
+        Terminal(cluster[1])("role grant admin user:yan")
+        token = token_for(cluster[1], "yan")
+        slapd.delete("yan")
+        cluster.until(lambda: status_with(cluster[1], token) == 401)
+        for key in (2, 1):
+            cluster[key].stop()
+        namesake = slapd.add_user("yan")
+        cluster.start(3, 1)
+        assert status_with(cluster[3], token) == 401
+        assert web_of(cluster[3]).as_user(namesake).get("/v1/users").status == 403
+
+
+@pytest.mark.cluster
+@pytest.mark.timeout(300)
+def test_machine_with_two_processes_and_a_directory_restarts(slapd, tmp_path):
+    machine = Machine(PlainLoginBroker(tmp_path, settings=SETTINGS, extra=auth(slapd, 1)))
+    with machine.with_count(2) as broker:
+        assert broker.stop() == 0
+        broker.start()
+        assert len(machine.pids()) == 2
+        assert web_of(broker).as_user(account("ann")).get("/v1/whoami").status == 200
+
+
+def broker_with_backup(slapd, folder):
+    run_command(["remote", "init-folder", str(folder / "volume"), "--same-disk"])
+    remote = {"folder": str(folder / "volume"), "backup": True, "backup_interval": 1}
+    extra = auth(slapd, 1, user_filter="(!(title=away))") | backed_up(remote)
+    return PlainLoginBroker(folder / "node", settings=SETTINGS | FEW_PARTITIONS, extra=extra)
+
+
+def test_restore_gives_namesakes_nothing_and_a_returning_user_everything(slapd, tmp_path):
+    with broker_with_backup(slapd, tmp_path) as broker:
+        tokens = {}
+        for name in ("left-before", "left-after", "returns"):
+            slapd.add_user(name)
+            Terminal(broker)(f"role grant admin user:{name}")
+            tokens[name] = token_for(broker, name)
+        wait_for_backup(broker)
+        slapd.delete("left-before")
+        slapd.replace(dn_of("returns"), title="away")
+        broker.until(lambda: [status_with(broker, each) for each in tokens.values()] == [401, 200, 401])
+        wait_for_backup(broker)
+        assert broker.stop() == 0
+        done = restore(broker, "--keyring", lose_disks(broker, tmp_path / "keyring"))
+        assert done.returncode == 0, done.stderr
+        assert b"left-before" not in (broker.data / "file-names.json").read_bytes()
+
+        slapd.delete("left-after")
+        namesakes = [slapd.add_user(name) for name in ("left-before", "left-after")]
+        slapd.stop()
+        try:
+            broker.start()
+            assert status_with(broker, tokens["left-before"]) == 401
+        finally:
+            slapd.start()
+        broker.until(lambda: status_with(broker, tokens["left-after"]) == 401)
+        for namesake in namesakes:
+            assert web_of(broker).as_user(namesake).get("/v1/users").status == 403
+            assert status_with(broker, tokens[namesake.user]) == 401
+        outlast_grace_period(broker, slapd, "xia")
+        slapd.replace(dn_of("returns"), title="back")
+        broker.until(lambda: status_with(broker, tokens["returns"]) == 200)
+
+
+def test_last_release_opens_a_backup_with_the_directorys_users(slapd, tmp_path):
+    with broker_with_backup(slapd, tmp_path) as broker:
+        token_for(broker, "ann")
+        wait_for_backup(broker)
+        arguments = ["cluster", "restore", "--dry-run", "--force", "--config", broker.config_path]
+        done = execute([program_of(RELEASED, tmp_path), *arguments], timeout=120)
+        assert done.returncode == 0, done.stderr
 
 
 def test_leaver_loses_tokens_and_roles_for_good_but_a_services_token_goes_on(hasty, slapd):

@@ -100,3 +100,12 @@ def test_0_7_0_reads_the_stored_names_and_sees_only_those_of_the_files():
         {"User:dee": frozenset("a")},
         [ReleasedDeparture("User:ann", frozenset("a"), memberships={("clerk", "User:ann")})],
     )
+
+
+def test_restored_node_that_knows_only_the_providers_users_remembers_no_files():
+    ids = frozenset({"id"})
+    left = Departure("User:bob", ids, cause="provider")
+    restored = StoredNames(provided={"User:ann": ids}, further_departures=[left])
+    assert not Leavers(restored, 300, 0).remembers_files
+    assert Leavers(StoredNames({"User:ann": ids}), 300, 0).remembers_files
+    assert Leavers(StoredNames(departures=[Departure("User:ann", ids)]), 300, 0).remembers_files

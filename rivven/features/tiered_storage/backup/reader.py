@@ -28,6 +28,7 @@ from rivven.cluster.metadata.image import MetadataImage
 from rivven.cluster.metadata.shared_secrets import SharedSecrets, secret_digest
 from rivven.errors import StorageFailed
 from rivven.features.tiered_storage.backup import envelopes, object_format
+from rivven.features.tiered_storage.backup.directory_users import directory_users_in
 from rivven.features.tiered_storage.backup.object_format import Contents, Envelope, SnapshotLabel, StoreLabel
 from rivven.keys.bootstrap import MetadataKey
 from rivven.keys.key_file import VERSION, PrivateOsFiles
@@ -70,6 +71,7 @@ class OpenedBackup:
         self.stores: list[OpenedStore] = []
         """The key stores that the providers could decrypt, newest first."""
         self.image = MetadataImage()
+        self.directory_users = ""
         self._refusals: dict[str, str] = {}
         """By KEK id: the reason why no provider could use that KEK."""
         self._enclosed: dict[tuple[int, int, str], dict[UUID, list[TopicKey]]] = {}
@@ -90,13 +92,13 @@ class OpenedBackup:
             )
         key = object_format.snapshot_key(snapshot.generation)
         stored = (await self.bucket.get(key, 0, object_format.OBJECT_BYTES_MAX)).data
+        payload = object_format.unseal(key, stored, self.stores[0].secrets[BACKUP_SEALING])
         try:
-            for record in records_of(
-                object_format.unseal(key, stored, self.stores[0].secrets[BACKUP_SEALING])
-            ):
+            for record in records_of(payload):
                 self.image.apply(records.decode(record))
         except ValueError as error:
             raise StorageFailed(f"{key} is from a later version: {error}") from None
+        self.directory_users = directory_users_in(next(records_of(payload)))
 
     def _open_store(self, key: str, stored: bytes, cluster_id: str) -> OpenedStore | None:
         """Decrypts one key store. Returns None if no provider can unwrap its node's metadata key."""

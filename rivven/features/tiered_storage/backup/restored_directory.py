@@ -24,6 +24,7 @@ from rivven.app.audit.auditing import Auditing
 from rivven.app.keys.encryption import Encryption
 from rivven.app.metadata import configured_location, offline_storage
 from rivven.app.offline.password_reset import system_user
+from rivven.app.reused_user_names import FILE_NAMES
 from rivven.app.storage import RESTORING_NAME, Storage
 from rivven.audit.events import INTENT, SUCCESS, AuditEvent, Fact
 from rivven.clock import SystemClock
@@ -33,6 +34,7 @@ from rivven.cluster.metadata.topic_state import Topic
 from rivven.config.models import Config
 from rivven.config.processes import PROCESSES_NAME
 from rivven.config.rehearsal import MARK_NAME
+from rivven.core.private_files import write_private
 from rivven.core.start_failures import ExitCode, StartFailed
 from rivven.errors import StorageFailed
 from rivven.features.tiered_storage.backup import log_restore
@@ -274,6 +276,9 @@ async def _restore_metadata(
     finally:
         await journal.close()
     await storage.metadata_opened()
+    if users := restoration.backup.directory_users:
+        sealed = storage.secrets.seal_file(FILE_NAMES, users.encode())
+        await asyncio.to_thread(write_private, config.data_dir / FILE_NAMES, sealed)
 
 
 async def _restore_logs(storage: Storage, restoration: Restoration, downloads: DownloadPlan) -> PositionPlan:

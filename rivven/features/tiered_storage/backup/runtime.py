@@ -61,6 +61,8 @@ def start_backup(s: Services, remote: RemoteStore, tiering: Tiering, secret: Agr
         settings.backup_interval,
         skew_ms=s.clock.date_skew_ms,
     )
+    if hasattr(s, "departures"):
+        writer.export_directory_users = s.departures.export_directory_users
     encryption.copies.upload = writer.renew
     encryption.copies.review = writer.review_former_stores
     encryption.copies.wait_for_admission = writer.wait_for_admission

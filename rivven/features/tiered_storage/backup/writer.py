@@ -46,6 +46,7 @@ from rivven.core.time_slices import iterate_with_pauses
 from rivven.errors import RivvenError, StorageFailed
 from rivven.features.tiered_storage.backup import object_format
 from rivven.features.tiered_storage.backup.backlog import UploadBacklog, UploadProgress, upload_progress
+from rivven.features.tiered_storage.backup.directory_users import with_directory_users
 from rivven.features.tiered_storage.backup.envelopes import Envelopes
 from rivven.features.tiered_storage.backup.former_key_stores import (
     current_store_keys,
@@ -132,6 +133,8 @@ class BackupWriter:
         self.complete_ms = 0
         """The time up to which this node's backup is complete, or 0 while that is unknown."""
         self.check: RegularCheck | None = None
+        self.export_directory_users: Callable[[], str] = lambda: ""
+        self._directory_users = ""
         metadata.on_commit(self._on_commit)
 
     @property
@@ -153,6 +156,14 @@ class BackupWriter:
             self._changes, self._changed_index = self._changes + 1, self._metadata.index
         if any(isinstance(event, TopicDeleted | FolderReleased | ImageReplaced) for event in events):
             self._deletions = self._changes
+
+    def _refresh_directory_users(self) -> str:
+        """Returns the directory's users. The snapshot has them, so their change counts like a commit."""
+        users = self.export_directory_users()
+        if users != self._directory_users:
+            self._directory_users = users
+            self._changes += 1
+        return users
 
     @property
     def _is_controller(self) -> bool:
@@ -222,6 +233,7 @@ class BackupWriter:
             if (now := self._store.clock.monotonic()) - self._renewed_at >= RENEWAL_SECONDS:
                 self._renewed_at = now
                 self.upload_all_again()
+            self._refresh_directory_users()
             await self.upload(with_metadata=True, stopping=stopped)
             if self._saved_changes == self._changes:
                 self._saved_ms = began_ms
@@ -416,8 +428,11 @@ class BackupWriter:
                 return
         defaults = object_format.defaults_in_force(self._metadata.broker_values)
         label = SnapshotLabel(**self._label_fields(), index=self._metadata.index, defaults=defaults)
+        users = self._refresh_directory_users()
         changes, events = self._changes, self._metadata.image.events()
         encoded = [records.encode(event) async for event in iterate_with_pauses(events)]
+        if users:
+            encoded[0] = with_directory_users(encoded[0], users)
         if not self._metadata.image.nodes.by_id:
             encoded += [
                 records.encode(event)
