@@ -90,7 +90,8 @@ class Party:
         content, kind = body, "application/x-www-form-urlencoded"
         if not isinstance(body, bytes):
             content = None if method == "GET" else json.dumps(body or {}, default=bytes.decode)
-            kind = media_type("json") if url.startswith(routes.REST) else "application/json"
+            is_batch = url.startswith(routes.REST) and not url.partition("?")[0].endswith("/records")
+            kind = media_type("json") if is_batch else "application/json"
         for last in (False, True):
             try:
                 self._http.request(method, url, content, {"Content-Type": kind, **headers})
