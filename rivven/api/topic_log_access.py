@@ -48,7 +48,7 @@ from rivven.log.bulk_append import NOT_APPENDED, AppendPass, can_bulk_append
 from rivven.log.file_spans import FileSpan
 from rivven.log.producers import SentBatch, SequenceRefused
 from rivven.log.reader import TimestampAndOffset
-from rivven.protocol.namespaces import realm_of, strip_namespace_prefix
+from rivven.protocol.namespaces import realm_of
 from rivven.protocol.primitives import Buffer
 from rivven.protocol.schema import NULL_UUID
 from rivven.records.batch import (
@@ -695,7 +695,7 @@ class TopicHandle:
             if context.masks is None:
                 context.masks = {}
             masks = context.masks[partition] = self.masks(context, audited=True)
-            if masks and context.client_id == UNMASKED_READER and not _holds_position(self.name):
+            if masks and context.client_id == UNMASKED_READER and not rules.holds_position_of(context.access):
                 raise _masked_error()
             if masks:
                 bytes_max = rules.stored_bytes_max(context, bytes_max, at_least_one=at_least_one)
@@ -861,14 +861,6 @@ async def _read_tiers(
             # A segment may have gone during the read, which must not make the consumer give up its position.
             if not partition.log_start_offset <= offset < partition.local_start_offset:
                 raise
-
-
-def _holds_position(topic: str) -> bool:
-    """Whether it is a source's position topic, which `UNMASKED_READER` gets while no mask changes it.
-
-    In other topics that answer would tell whether a hidden value equals its mask, such as a number that is 0.
-    """
-    return strip_namespace_prefix(topic).startswith("connect.") and topic.endswith(".position")
 
 
 def _masked_error() -> RivvenError:

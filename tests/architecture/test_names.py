@@ -26,7 +26,7 @@ EXCEPTIONS = {
     # A prepared request asks again what the gate asked for the first of its kind.
     "rivven.api.produce_fast_path": {ASKS},
     "rivven.api.fetch_fast_path": {ASKS},
-    # They ask about the names of rules, which no request has.
+    # They ask about the names of rules and sources, which no request has.
     "rivven.features.data_rules.topic_rules": {ASKS},
     "rivven.features.transforms.rights": {ASKS},
     # It asks what others may read, about a topic that has passed the gate.

@@ -244,6 +244,23 @@ def test_client_that_asks_for_unmasked_records_is_refused_without_the_right(owne
     assert analyst.kafka.fetch(filled(owner), 0).error_code == E.TOPIC_AUTHORIZATION_FAILED
 
 
+@pytest.mark.medium
+def test_only_the_runner_of_a_source_learns_that_a_mask_leaves_its_position_alone(admins, monkeypatch):
+    monkeypatch.setattr("tests.conformance.wire.CLIENT_ID", UNMASKED_READER)
+    for admin in admins.values():
+        source = fresh("connect.car")
+        topic = admin.kafka.create_topic(f"{source}.position")
+        add_mask(admin, topic, key="clear")
+        admin.kafka.produced(topic, b'{"card":0}')
+        runs = Operation.WRITE, ResourceType.TRANSACTIONAL_ID, source
+        for acls in EVERY_ACL, [(Operation.READ, ResourceType.TOPIC, topic), runs]:
+            assert admin.new_user(*acls).kafka.fetch(topic, 0).error_code == E.TOPIC_AUTHORIZATION_FAILED
+        runner = admin.new_user(*EVERY_ACL, runs)
+        assert values(runner.kafka.fetch(topic, 0)) == [b'{"card":0}']
+        admin.kafka.produced(topic, CLEAR)
+        assert runner.kafka.fetch(topic, 1).error_code == E.TOPIC_AUTHORIZATION_FAILED
+
+
 def test_dead_letter_holds_no_copy_of_a_masked_record(owner):
     name = queue(owner.kafka, CLEAR, name=fresh("masked"))
     assert copies(reject_all(owner.kafka, name)) == ["masked"]

@@ -12,6 +12,7 @@ from rivven.cluster.metadata.tenants.topic_sharing import TopicExport
 from rivven.core.time_slices import current_time_slice
 from rivven.errors import ErrorCode, InvalidRecord, RivvenError
 from rivven.features.data_rules.enforcer import Enforcer
+from rivven.protocol.namespaces import strip_namespace_prefix
 from rivven.protocol.primitives import Buffer
 from rivven.records.batch import iterate_batches
 from rivven.rights.authorizer import Subject
@@ -139,6 +140,18 @@ class TopicRules:
     async def mask(self, masks: tuple[DataRule, ...], data: Buffer) -> tuple[bytes, dict[str, int]]:
         """Returns the masked batches of `dry_run_read`, and how many records each data rule withheld."""
         return (await self.dry_run_read(masks, data))[:2]
+
+    def holds_position_of(self, access: Access) -> bool:
+        """Whether this is the position topic of a source that the caller may run.
+
+        Only that caller is told whether the masks change a record, because it shows whether a hidden value
+        equals its mask, such as a number that is 0. An ordinary topic may have such a name too.
+        """
+        source, _, suffix = self._topic.rpartition(".")
+        if suffix != "position" or not strip_namespace_prefix(source).startswith("connect."):
+            return False
+        may_write = access.sees(Operation.WRITE, ResourceType.TOPIC, self._topic)
+        return may_write and access.sees(Operation.WRITE, ResourceType.TRANSACTIONAL_ID, source)
 
     @staticmethod
     def stored_bytes_max(context: RequestContext, bytes_max: int, *, at_least_one: bool) -> int:
