@@ -43,6 +43,8 @@ def _merge(old: Members, new: Members) -> Members:
         topics = list(dict.fromkeys([*new["topics"], *old["topics"]]))
         return new | {"topics": topics} if old["config"] == new["config"] else {}
     config = dict(new["config"])
+    if config.get("when") == "write" and config.get("mask_patterns") != old["config"].get("mask_patterns"):
+        return {}  # A field that lost its pattern would be stored in a form that neither version gives it.
     for name in _SELECTORS:
         selected = config.get(name, [])
         if dropped := [each for each in old["config"].get(name, ()) if each not in selected]:

@@ -221,6 +221,18 @@ def test_one_run_corrects_a_field_and_moves_a_user_between_groups(rivven, topic,
     assert steps(rivven, corrected) == []
 
 
+@pytest.mark.usefixtures("removes_its_rules")
+def test_masks_on_write_are_not_combined_if_a_field_would_lose_its_pattern(rivven, topic):
+    def file(group, **config):
+        user = {"name": topic, "password_file": "password", "groups": [group]}
+        return {"users": [user], "rules": [mask(topic, topic, **config)]}
+
+    Path("password").write_text("A-long-passw0rd-for-tests")
+    Path("password").chmod(0o600)
+    apply(rivven, file("web", fields=["card"], mask_patterns={"card": "{last4}"}))
+    assert "take access away first" in refusal(rivven, file("mobile", fields=["email"]))
+
+
 @pytest.mark.parametrize("renames", [False, True])
 @pytest.mark.usefixtures("removes_its_rules")
 def test_reader_who_moves_with_a_mask_sees_neither_topic_clear(broker, rivven, topic, monkeypatch, renames):
