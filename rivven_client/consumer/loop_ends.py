@@ -10,7 +10,8 @@ clean in four shapes:
    generator with a loop of its own, that loop's end must be clean too.
 3. The loop is in a generator, which is closed at its `yield`.
 4. The loop's function, or a caller, has just returned, and drops a generator that it has kept. Their frames
-   are gone by then, so this counts only if none of them can have swallowed an exception.
+   are gone by then, so this counts only if none of them can have swallowed an exception, or passed the
+   generator on to a function that did.
 
 A shape that is missing here only repeats a record. So do not add ways to fail: `commit="on_next"` needs none.
 """
@@ -93,15 +94,23 @@ def _has_left_cleanly(running: RunningLoop, frames: dict[int, FrameType]) -> boo
             if (call.frame_id, call.code) == (id(frame), frame.f_code):
                 # After an exception, its traceback keeps the frames until the caller has gone on.
                 has_returned = frame.f_lasti == call.position
-                return has_returned and not any(map(_may_swallow, running.stack[:depth]))
+                return has_returned and not _may_hide_failure(running.stack[:depth])
         is_finalizer = frame.f_code.co_flags & _GENERATORS or frame.f_code.co_name == "__del__"
         if not is_finalizer:  # Another function drops the generator, perhaps to clean up after a failure.
             break
     return False
 
 
-def _may_swallow(call: Call) -> bool:
-    return _flow_of(call.code).may_swallow(call.position, has_builtin_open=call.has_builtin_open)
+def _may_hide_failure(returned: list[Call]) -> bool:
+    if len(returned) == 1 and not _flow_of(returned[0].code).can_catch:
+        return False  # Every release commits here, and `may_pass_on` also doubts harmless programs.
+    for call in returned:
+        flow = _flow_of(call.code)
+        if flow.may_swallow(call.position, has_builtin_open=call.has_builtin_open):
+            return True
+        if flow.may_pass_on(call.position):  # Only the first loop over a generator is watched.
+            return True
+    return False
 
 
 def _call_in(frame: FrameType) -> Call:

@@ -245,6 +245,39 @@ def swallows_an_error_after_leaving_a_kept_generator(consumer):
         work(fails=True)
 
 
+def parts_of(consumer):
+    for record in consumer:
+        yield record.key
+        yield record.value
+
+
+def fails_quietly(values):
+    with suppress(KeyError):
+        fails_with_a_file(values)
+
+
+def lends_a_generator_again_to_a_helper_that_fails(consumer):
+    parts = parts_of(consumer)
+    breaks(parts)
+    fails_quietly(parts)
+
+
+def leaves_the_rest_of_a_generator_to_a_helper_that_fails(consumer):
+    parts = parts_of(consumer)
+    with open(os.devnull):
+        for _ in parts:
+            break
+    fails_quietly(parts)
+
+
+def breaks_out_of_a_kept_generator_for_each_file(consumer):
+    parts = parts_of(consumer)
+    for path in os.devnull, os.devnull:
+        with open(path):
+            for _ in parts:
+                break
+
+
 def drops_a_failed_generator_in_its_next_step(consumer):
     kept = [values_of(consumer)]
     for step in (lambda: fails_with_a_file(kept[0]), lambda: kept.remove(kept[0])):
