@@ -29,6 +29,10 @@ _SECTION: Final = "storage.encryption"
 _PREVIOUS_SECTION: Final = "storage.encryption.previous"
 
 
+class FactoryFailed(KeyRefused):
+    """A factory has raised an error of its own, which does not tell a refusal from an outage."""
+
+
 def load_factory(config: EncryptionConfig, providers: Extensions = PROVIDERS) -> Any:
     """Imports only the configured provider's factory. Raises UnknownExtension, naming what to install."""
     return (_GOOGLE if config.kms.provider == "gcp" else providers).load(config.key_source)
@@ -92,6 +96,6 @@ def load_provider(
             f"storage.encryption.key_source {config.key_source!r}: {error.name} is not installed"
         ) from None
     except Exception as error:  # noqa: BLE001 - its text may hold secrets
-        raise KeyRefused(
+        raise FactoryFailed(
             f"the key provider {config.key_source} cannot be made: {type(error).__name__}"
         ) from None

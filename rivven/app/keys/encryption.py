@@ -33,7 +33,12 @@ from rivven.keys.keyring_file import keyring_path, open_keyring
 from rivven.keys.loaded_topic_keys import TracesOf
 from rivven.keys.loader import load_provider
 from rivven.keys.metered_provider import OPERATIONS, OUTCOMES, ObservedProvider
-from rivven.keys.refused_start import clear_refused_logins, mark_refused_logins, require_untried_login
+from rivven.keys.refused_start import (
+    clear_refused_logins,
+    mark_refused_factory,
+    mark_refused_logins,
+    require_untried_login,
+)
 from rivven.keys.secrets import PLAIN_FILES, Secrets
 from rivven.keys.shredding.files import ErasureFiles
 from rivven.keys.shredding.signing import ErasureSigning
@@ -196,14 +201,16 @@ async def open_encryption(
     settings = config.storage.encryption
     settings = settings.model_copy(update={"key_directory": settings.key_directory_of(config.data_dir)})
     data_dir = str(config.data_dir)
-    await asyncio.to_thread(require_untried_login, settings)
+    await asyncio.to_thread(require_untried_login, settings, clock.now_ms())
     try:
         provider = await asyncio.to_thread(load_provider, settings, config.data_dir)
     except UnknownExtension as error:
         hint = "install the extra, or name an installed key provider"
         raise error.as_start_failure("storage.encryption.key_source", hint) from None
     except KeyProviderError as error:
-        raise key_provider_failure(settings, error) from None
+        failure = key_provider_failure(settings, error)
+        await asyncio.to_thread(mark_refused_factory, settings, error, failure)
+        raise failure from None
     provider.use_for(config.node.id, runs_alone=config.cluster is None)
     if provider.keyring is None and not OutgoingWork(config).allows(Work.KEY_CHANGES):
         # Only a keyring is the node's own. The keys at a service are production's.

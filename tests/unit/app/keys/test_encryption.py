@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import os
 import re
 import shutil
 from collections.abc import AsyncIterator, Callable, Mapping
@@ -21,12 +22,15 @@ from rivven.config.storage import EncryptionConfig
 from rivven.core.start_failures import ExitCode, StartFailed
 from rivven.core.tasks import Tasks
 from rivven.errors import InvalidConfig
+from rivven.keys import loader
 from rivven.keys.keyring_file import KeyringFile, open_keyring
 from rivven.keys.secrets import AUDIT_SIGNING, TOKEN_HASH
 from rivven.machine.state_machine import JournalRecord
 from rivven.telemetry import Metrics
 from rivven.workers.pool import WorkerPool
+from rivven_keys.logins import PAUSE_SECONDS
 from rivven_keys.provider import KeyRefused, ProviderUnavailable, WrappedKey
+from tests.shipped.transit import ROLE, TransitServer
 
 
 class Home:
@@ -405,3 +409,75 @@ async def test_topic_specific_key_is_looked_up_at_the_key_provider(home: Home) -
     (home.keys / "keyring").rename(home.keys / "aside")
     with pytest.raises(InvalidConfig):
         await keys.key_names.check("theirs")
+
+
+class PackagedProvider:
+    name = "packaged"
+
+    def __init__(self):
+        self.failures = {}
+
+    def call(self, step):
+        if step in self.failures:
+            raise self.failures.pop(step)
+
+    def create(self, section):
+        self.call("create")
+        return self
+
+    def current_id(self, key):
+        return "one"
+
+    def wrap(self, key, plain, context):
+        return WrappedKey(self.name, "one", bytes(plain)[::-1])
+
+    def unwrap(self, wrapped, context):
+        self.call("unwrap")
+        return wrapped.blob[::-1]
+
+    def close(self):
+        pass
+
+
+@pytest.fixture
+async def provider(home, monkeypatch):
+    made = PackagedProvider()
+    monkeypatch.setattr(loader, "load_factory", lambda *_: made.create)
+    await home.open(key_source=made.name)
+    await home.close()
+    return made
+
+
+def let_the_pause_pass(home):
+    refused_at = SystemClock().now_ms() / 1000 - PAUSE_SECONDS - 1
+    os.utime(home.keys / "login-refused", (refused_at, refused_at))
+
+
+@pytest.mark.parametrize("step", ["create", "unwrap"])
+async def test_provider_from_a_package_is_tried_once_after_each_pause(home, provider, step):
+    for _ in range(2):
+        provider.failures[step] = KeyRefused("the key is disabled")
+        assert "disabled" in (await home.refused()).reason
+        held = await home.refused()
+        assert "earlier start" in held.reason and "20 minutes" in held.hint
+        let_the_pause_pass(home)
+    await home.encrypted()
+    assert not (home.keys / "login-refused").exists()
+
+
+@pytest.mark.parametrize("outage", [ProviderUnavailable("no route"), ConnectionError()])
+async def test_outage_while_a_provider_is_created_does_not_delay_the_next_start(home, provider, outage):
+    provider.failures["create"] = outage
+    await home.refused()
+    assert (await home.open()).encryption is not None
+
+
+@pytest.mark.medium
+async def test_refused_secret_id_stays_marked_after_the_pause(home, monkeypatch):
+    monkeypatch.setenv("TEST_SECRET_ID", "an expired secret id")
+    auth = {"method": "approle", "role_id": ROLE[0], "secret_id": "env:TEST_SECRET_ID"}
+    with TransitServer() as server:
+        await home.refused(key_source="vault", vault={"address": server.url, "auth": auth})
+        let_the_pause_pass(home)
+        assert "earlier start" in (await home.refused()).reason
+        assert len(server.asked("/login")) == 1
