@@ -452,7 +452,7 @@ def _report_restore(found: dict[str, Any], config: Config, output: str, *, has_l
     message = f"cluster {found['cluster_id']} with {found['topics']} topics {verb} restored"
     if until:
         message += f", complete until {until}"
-    elif found["older_than_heartbeats"]:
+    elif found["older_than_heartbeats"] or not found["complete_verified"]:
         message += ", from a backup that cannot show until when it is complete"
     else:
         message += ", from a backup that was never complete"

@@ -12,9 +12,6 @@ from hashlib import sha256
 from pathlib import Path
 from typing import TYPE_CHECKING
 
-from msgspec import json
-from msgspec.structs import replace
-
 from rivven.app.services import Services, Stage
 from rivven.cluster.metadata.bucket_folders import RemoteFolders
 from rivven.cluster.metadata.identifiers import Identifiers
@@ -146,9 +143,9 @@ async def _mark_backup_off(s: Services, store: RemoteStore) -> None:
     """
     key = object_format.heartbeat_key(_cluster_identity(s)[1], s.metadata.node_id)
     with suppress(Missing, Altered):
-        beat, _ = await object_format.read_label(store.bucket, key, object_format.WriterHeartbeat)
+        content = await object_format.changed_heartbeat(store.bucket, key, turned_off=True)
         store.check_writable()
-        await store.put(key, [json.encode(replace(beat, turned_off=True))])
+        await store.put(key, [content])
         _log.warning(
             "the backup is turned off, and what it has uploaded stays in the %s and grows old", store.kind
         )

@@ -47,6 +47,7 @@ class BackedUp:
 
     def __init__(self, directory):
         self.folder = directory / "volume"
+        self.heartbeat = self.folder / "backup/0/node-1"
         self.prepare_folder()
         remote = {"folder": str(self.folder), "backup": True, "backup_interval": 0.3}
         self.node = ShippedBroker(directory / "node", settings=FEW_PARTITIONS, extra=backed_up(remote))
@@ -74,9 +75,9 @@ class BackedUp:
     def restore(self, *options):
         return restore(self.node, "--keyring", self.keyring, *options)
 
-    def restore_in_process(self, code=0):
+    def restore_in_process(self, code=0, *options):
         words = ["cluster", "restore", "--config", self.node.config_path, "--keyring", self.keyring]
-        return run_command(list(map(str, words)), code)
+        return run_command([*map(str, words), *options], code)
 
     def values(self):
         return [value for _, value in consume(self.node.connection(), "orders")[0]]
@@ -114,6 +115,7 @@ def test_interrupted_download_resumes_and_the_records_outlive_the_backup(site, m
     site.restore_in_process()
     assert copied == [*names, names[-1]]
     assert shown[0] < shown[-1] == 1
+    assert not any(VALUES[0] in file.read_bytes() for file in site.node.data.rglob("*") if file.is_file())
     site.assert_survives_the_folder(VALUES)
 
 
@@ -161,6 +163,7 @@ def test_copy_with_an_old_head_is_dated_by_that_head_even_after_a_restart(site):
     facts = site.restore().facts
     assert site.acknowledged_ms[0] < stated_ms < site.acknowledged_ms[1]
     assert facts["complete_ms"] == facts["positions_ms"] == stated_ms
+    assert facts["older_than_heartbeats"]
     assert [each["to_offset"] for each in facts["moved_groups"]] == [1]
     site.assert_survives_the_folder(VALUES[:1])
 
@@ -184,6 +187,48 @@ def test_missing_last_piece_costs_only_its_records_and_needs_consent(site):
     assert wait_for_backup(site.node)["faults"] == []
 
 
+def test_resumed_restore_states_no_time_for_a_shortened_backup_without_a_history(site, monkeypatch):
+    async def fail(*_):
+        raise NoVerdict("the volume is gone")
+
+    site.lose_node()
+    site.heartbeat.write_bytes(site.heartbeat.read_bytes().partition(b"\n")[0])  # As 0.8.0 wrote it.
+    site.pieces[2].unlink()
+    monkeypatch.setattr(log_restore.Download, "_copy", fail)
+    site.restore_in_process(Exit.STORAGE, "--accept-missing-end")
+    facts = site.restore("--accept-missing-end").facts
+    assert (facts["resumed"], facts["complete_ms"]) == (True, None)
+    assert [each["to_offset"] for each in facts["moved_groups"]] == [0]
+    site.node.start()
+    assert site.values() == VALUES[:2]
+    assert wait_for_backup(site.node)["faults"] == []
+
+
+def test_history_stays_when_the_backup_is_turned_off(site):
+    site.node.change(**backed_up({"folder": str(site.folder), "backup": False}))
+    site.node.restart()
+    site.node.until(lambda: "the backup is turned off" in site.node.logged())
+    assert offline(site.node, "remote", "status").facts["complete_verified"]
+
+
+def test_status_misses_no_topic_that_was_deleted_while_a_node_was_down(site):
+    assert site.node.stop() == 0
+    away = site.head.parent.rename(site.folder.with_name("away"))
+    assert offline(site.node, "remote", "status").facts["damaged_objects"] == 1
+    away.rename(site.head.parent)
+
+    last_heartbeat = site.heartbeat.read_bytes().replace(b'"node":1', b'"node":2', 1)
+    site.node.start()
+    with admin_of(site.node) as admin:
+        admin.delete_topic("orders")
+    deleted_ms = now_ms()
+    wait_for_backup(site.node)
+    assert site.node.stop() == 0
+    shutil.rmtree(site.head.parents[1], ignore_errors=True)  # As the next sweep would.
+    site.heartbeat.with_name("node-2").write_bytes(last_heartbeat)
+    assert offline(site.node, "remote", "status").facts["complete_ms"] > deleted_ms
+
+
 def test_first_piece_may_be_missing_if_it_was_trimmed_during_the_copy(site):
     with Client(site.node.connection()) as client:
         assert delete_records(client, "orders", 1).error_code == 0
@@ -198,6 +243,7 @@ def test_first_piece_may_be_missing_if_it_was_trimmed_during_the_copy(site):
     assert wait_for_backup(site.node)["faults"] == []
 
 
+@pytest.mark.interop
 @pytest.mark.skipif(not shutil.which("rsync"), reason="rsync is not installed")
 def test_off_site_copy_of_the_guide_is_restored(site, tmp_path):
     (_, text), *_ = blocks(ROOT / "docs/operate/backup.md", "Keep an off-site copy")

@@ -33,10 +33,14 @@ async def read_copy_status(bucket: Bucket, clock: Clock) -> dict[str, Any]:
     histories = await read_histories(bucket, contents)
     store, check = RemoteStore(bucket, Unreported(), clock), BucketCheck(bucket, contents)
     heads: dict[PartitionById, ManifestHead] = {}
+    snapshot_ms = contents.snapshot.taken_ms if contents.snapshot else 0
+    existing = {key for node in histories.nodes if node.has_seen(snapshot_ms) for key in node.partitions}
 
     async def check_partition(partition: PartitionById) -> None:
         era = max(each.era for each in histories.of(partition))
         archive = Archive(store, *partition, _AnySignature(), era)
+        if partition not in existing and not await bucket.holds(archive.folder):
+            return  # Its topic may have been deleted while the nodes that list it were down.
         sizes = await check.load_manifest(archive, "") or {}
 
         async def require_stored(piece: Piece) -> None:

@@ -18,6 +18,7 @@ from typing import Final, Literal, NamedTuple, TypeVar
 from cryptography.exceptions import InvalidTag
 from cryptography.hazmat.primitives.ciphers.aead import AESGCM
 from msgspec import Struct, json
+from msgspec.structs import replace
 
 from rivven.config.broker_settings import OFFSETS_RETENTION, synonyms_of, topic_defaults
 from rivven.config.settings import SettingValue
@@ -195,6 +196,13 @@ async def read_label(bucket: Bucket, key: str, kind: type[L]) -> tuple[L, str]:
     return parse_label(key, got.data, kind), got.etag
 
 
+async def changed_heartbeat(bucket: Bucket, key: str, **changes: object) -> bytes:
+    """Returns a stored heartbeat with `changes` to its label, and the same history. Raises BucketError."""
+    line, newline, history = (await bucket.get(key, 0, OBJECT_BYTES_MAX)).data.partition(b"\n")
+    beat = replace(parse_label(key, line, WriterHeartbeat), **changes)
+    return json.encode(beat) + newline + history
+
+
 class Contents(NamedTuple):
     """An overview of the backup in the bucket: the plaintext first line (label) of each backup object of
     every cluster generation, by object key.
@@ -242,6 +250,11 @@ class Contents(NamedTuple):
         if self.limit_ms is not None:
             agreed_ms = min(agreed_ms, self.limit_ms)
         return max(0, agreed_ms + slowest_ms)
+
+    @property
+    def is_older_than_heartbeats(self) -> bool:
+        """Whether the limit matters. A running cluster has newer objects by the time its history is read."""
+        return self.complete_ms < self._replace(limit_ms=None).complete_ms
 
 
 async def read_contents(bucket: Bucket, keys: Iterable[str] | None = None) -> Contents:

@@ -377,7 +377,7 @@ def _restore_summary(
         "generation": generation,
         "complete_ms": backup.contents.complete_ms or None,
         "complete_verified": restoration.histories.has_all_nodes,
-        "older_than_heartbeats": backup.contents.limit_ms is not None,
+        "older_than_heartbeats": backup.contents.is_older_than_heartbeats,
         "missing_ends": [
             each._asdict() for each in sorted(restoration.missing_ends, key=lambda each: each[:2])
         ],

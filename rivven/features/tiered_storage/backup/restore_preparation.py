@@ -227,10 +227,20 @@ class Restoration:
             raise Conflict(
                 f"another restore has taken {self._store.place} meanwhile; run only one restore at a time"
             ) from None
+        if self._shortened and not self.histories.has_all_nodes:
+            await self._clear_complete_times()
         archives = (archive for found in self._archives.values() for archive in found)
         await run_concurrently(
             archives, lambda archive: archive.raise_generation(owner.generation, self._shortened.get(archive))
         )
+
+    async def _clear_complete_times(self) -> None:
+        """Without a history, a shortened manifest looks whole, and the next restore would believe them."""
+        for key in self.backup.contents.heartbeats:
+            content = await object_format.changed_heartbeat(
+                self._store.bucket, key, complete_ms=0, led_complete_ms=None
+            )
+            await self._store.put(key, [content])
 
     async def markers_of(self, topic_id: UUID, archive: Archive) -> list[bytearray]:
         """Returns a partition's missing transaction markers. A mirror gets them from its source instead."""

@@ -19,6 +19,7 @@ from uuid import UUID
 
 from msgspec import Struct, msgpack
 
+from rivven.core.time_slices import iterate_with_pauses
 from rivven.features.tiered_storage.backup.object_format import OBJECT_BYTES_MAX, Contents
 from rivven.remote.bucket import Bucket, Missing
 from rivven.remote.manifest import ManifestHead
@@ -76,12 +77,17 @@ class UploadHistory(Struct):
     metadata: list[Version] = []
     partitions: dict[PartitionById, PartitionHistory] = {}
 
-    def record(
+    def has_seen(self, snapshot_ms: int) -> bool:
+        """Whether the node has run with the metadata of that date. If not, it may list deleted topics."""
+        return self.complete_ms >= snapshot_ms or any(each.counter >= snapshot_ms for each in self.metadata)
+
+    async def record(
         self, partitions: Iterable[Partition], topics: Container[UUID], snapshot_ms: int, complete_ms: int
     ) -> None:
         """Notes the present versions. `snapshot_ms` is the date of the uploaded metadata, or 0 if unknown."""
         self.partitions = {key: each for key, each in self.partitions.items() if key[0] in topics}
-        for partition in partitions:
+        # A version that is uploaded during a pause has all that the one before had.
+        async for partition in iterate_with_pauses(partitions):
             if partition.remote is not None:
                 self._record_partition(partition, partition.remote, complete_ms)
         if snapshot_ms:

@@ -490,7 +490,7 @@ class BackupWriter:
         if self._history is not None:
             complete_ms = led_complete_ms or beat.complete_ms
             agreed_ms = complete_ms - self._skew_ms() if complete_ms else 0
-            self._history.record(self._replicas, image.topics_by_id, self._snapshot_ms, agreed_ms)
+            await self._history.record(self._replicas, image.topics_by_id, self._snapshot_ms, agreed_ms)
             content += await self._history.encode()
         await self._store.put(object_format.heartbeat_key(self._generation, beat.node), [content])
 

@@ -1,10 +1,13 @@
 """How the history in the heartbeats dates a copy of the backup."""
 
+import asyncio
+from types import SimpleNamespace
 from uuid import UUID
 
 import pytest
+from msgspec import msgpack
 
-from rivven.features.tiered_storage.backup.object_format import Contents, SnapshotLabel
+from rivven.features.tiered_storage.backup.object_format import Contents, SnapshotLabel, WriterHeartbeat
 from rivven.features.tiered_storage.backup.upload_history import (
     VERSIONS_KEPT,
     Histories,
@@ -55,3 +58,27 @@ def test_thinned_history_is_never_too_late_and_errs_in_proportion_to_the_age():
     for age in range(1, count):
         stated_age = count - limit_ms(versions, counter=count - age, end=count - age) // 1_000
         assert age <= stated_age <= 3 * age
+
+
+def test_backup_is_older_than_its_heartbeats_only_if_its_time_is_earlier():
+    beat = WriterHeartbeat(
+        cluster_id="c", generation=0, node=1, taken_ms=70, period_ms=1, complete_ms=70, awaited=()
+    )
+    contents = CONTENTS._replace(stores={"": SimpleNamespace(node=1, generation=0)}, heartbeats={"": beat})
+    limits = (None, 0, 69, 70, 71)
+    assert [each for each in limits if contents._replace(limit_ms=each).is_older_than_heartbeats] == [0, 69]
+
+
+async def test_history_of_busy_partitions_has_a_bounded_size_and_lets_other_tasks_run():
+    log, history = SimpleNamespace(taken=True), UploadHistory()
+    remote = SimpleNamespace(era=0, log=log)
+    partitions = [SimpleNamespace(topic_id=ORDERS[0], index=at, row=None, remote=remote) for at in range(100)]
+    for number in range(1 << 40, (1 << 40) + 2 * VERSIONS_KEPT):
+        log.head = ManifestHead("", counter=number, start=number, end=number)
+        other = asyncio.Event()
+        asyncio.get_running_loop().call_soon(other.set)
+        await history.record(partitions, {ORDERS[0]}, 0, number)
+        assert other.is_set()
+    assert len(msgpack.encode(history)) < 512 * len(partitions)
+    await history.record((), (), 0, number)
+    assert not history.partitions
