@@ -19,7 +19,7 @@ from rivven.cluster.partition import Partition
 from rivven.log import framed_file
 from rivven.log.files import Files
 
-FILE_NAME, MAGIC, VERSION = "run-history", b"RVRH", 1
+FILE_NAME, MAGIC, VERSION = "run-history", b"RVRN", 1
 
 RUNS_KEPT = 32
 """Starts without a write between them count as one, so a crash loop displaces nothing."""
