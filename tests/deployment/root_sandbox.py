@@ -201,7 +201,10 @@ class Sandbox:
         """Returns the standard output of a script, all of whose commands must succeed."""
         login = host if "@" in host else f"{self.user}@{host}"
         command = [*self.ssh, login, f"set -e\n{script}"]
-        return run(*command, env={"PATH": _PATH}, stdin=subprocess.DEVNULL, timeout=500)
+        # Linux may share the cores by session. Each service has its own, and would starve the commands.
+        return run(
+            *command, env={"PATH": _PATH}, stdin=subprocess.DEVNULL, timeout=500, start_new_session=True
+        )
 
     def types(self, host, *transcripts):
         """Runs `console` blocks in one shell, and compares the output. Returns all of it."""
