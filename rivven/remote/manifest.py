@@ -113,6 +113,8 @@ class ManifestHead(Struct, frozen=True, array_like=True):
     """The last offset, first timestamp and size of the last uploaded batch. This detects a copied disk that
     has different records in the same leader epoch.
     """
+    rewritten_end: Count = 0
+    """The end of the last re-upload from a compacted log. Only all pieces below it together have each key."""
 
     @property
     def size(self) -> int:

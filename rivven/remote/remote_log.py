@@ -300,7 +300,7 @@ class RemoteLog(HeadWriter):
             await self._advance_start(self._log_start())
             if (new := await self._upload_range(self.start, self.end, or_empty=False)) is None:
                 return False
-            await self._replace(0, self.end, new)
+            await self._replace(0, self.end, new, rewritten_end=self.end)
         return True
 
     async def _upload_range(self, start: int, end: int, *, or_empty: bool) -> list[Piece] | None:
@@ -349,10 +349,12 @@ class RemoteLog(HeadWriter):
                 return False
             if (new := await self._upload_range(start, end, or_empty=True)) is None:
                 return False
+            rewritten_end = end if compacted else self.head.rewritten_end
             if start > base:
-                await self._replace(0, end, new, start=start, epochs=self._epochs(start, self.end))
+                epochs = self._epochs(start, self.end)
+                await self._replace(0, end, new, start=start, epochs=epochs, rewritten_end=rewritten_end)
             else:
-                await self._replace(base, end, new)
+                await self._replace(base, end, new, rewritten_end=rewritten_end)
         self.reader.forget(base, end)
         return True
 

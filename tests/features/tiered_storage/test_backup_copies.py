@@ -1,5 +1,6 @@
 """A backup folder that is copied while it is written, is lost after a restore, or comes back outdated."""
 
+import json
 import shutil
 import subprocess
 
@@ -305,3 +306,30 @@ def test_disk_that_was_away_during_a_reencryption_is_filled_again(site, tmp_path
     assert not site.restore().facts["older_than_heartbeats"]
     node.start()
     assert site.values() == VALUES
+
+
+def test_copy_with_metadata_from_before_a_deletion_states_no_time(site):
+    snapshot = site.heartbeat.with_name("metadata")
+    older = snapshot.read_bytes()
+    with admin_of(site.node) as admin:
+        admin.delete_topic("orders")
+    wait_for_backup(site.node)
+    assert site.node.stop() == 0
+    assert offline(site.node, "remote", "status").facts["complete_ms"]
+    snapshot.write_bytes(older)
+    assert offline(site.node, "remote", "status").facts["complete_ms"] is None
+
+
+def test_older_metadata_with_a_later_date_still_dates_the_copy(site):
+    assert site.node.stop() == 0
+    stopped_ms = int(now_ms())
+    snapshot = site.heartbeat.with_name("metadata")
+    line, newline, sealed = snapshot.read_bytes().partition(b"\n")
+    ahead = dict.fromkeys(("taken_ms", "counter"), stopped_ms + 3_600_000)
+    older = json.dumps(json.loads(line) | ahead).encode() + newline + sealed
+    snapshot.write_bytes(older)
+    site.node.start()
+    wait_for_backup(site.node)
+    assert site.node.stop() == 0
+    snapshot.write_bytes(older)
+    assert offline(site.node, "remote", "status").facts["complete_ms"] <= stopped_ms

@@ -9,6 +9,7 @@ from itertools import pairwise
 import pytest
 
 from rivven.errors import StorageFailed
+from rivven.features.tiered_storage.backup.missing_ends import without_missing_end
 from rivven.log.aborted_transactions import Aborted
 from rivven.log.encryption.frame_search import decrypt_frame_at
 from rivven.log.encryption.sealing import Seal, parse_frame
@@ -468,3 +469,21 @@ def test_store_without_a_probe_claims_no_prefix(t):
     with pytest.raises(NotWritable):
         t.run(RemoteStore(t.bucket, t.store.faults, t.clock).claim("ours", 0))
     assert not t.bucket.objects
+
+
+@pytest.mark.parametrize("is_repair", [False, True])
+def test_restore_cannot_shorten_what_was_uploaded_again_after_compaction(t, is_repair):
+    def end_without(pieces):
+        stored = t.bucket.objects.keys() - set(map(t.remote.key, pieces))
+        return t.run(without_missing_end(t.remote, stored)).end
+
+    t.write(4)
+    t.upload()
+    assert t.run(
+        t.remote.upload_again(t.pieces(), compacted=True) if is_repair else t.remote.replace_from_log()
+    )
+    rewritten_end = t.remote.end
+    t.write(1)
+    t.upload()
+    assert end_without(t.pieces()[-1:]) == rewritten_end < t.remote.end
+    assert end_without(t.pieces()[-2:]) == t.remote.end

@@ -33,8 +33,8 @@ async def read_copy_status(bucket: Bucket, clock: Clock) -> dict[str, Any]:
     histories = await read_histories(bucket, contents)
     store, check = RemoteStore(bucket, Unreported(), clock), BucketCheck(bucket, contents)
     heads: dict[PartitionById, ManifestHead] = {}
-    snapshot_ms = contents.snapshot.taken_ms if contents.snapshot else 0
-    existing = {key for node in histories.nodes if node.has_seen(snapshot_ms) for key in node.partitions}
+    serial = contents.snapshot.serial if contents.snapshot else 0
+    existing = {key for node in histories.nodes if node.has_seen(serial) for key in node.partitions}
 
     async def check_partition(partition: PartitionById) -> None:
         era = max(each.era for each in histories.of(partition))

@@ -56,5 +56,7 @@ async def without_missing_end(archive: Archive, stored: Container[str]) -> Manif
     if first_missing is None:
         return head
     end = max(head.start, first_missing.base_offset)
+    if end < head.rewritten_end:
+        return head  # Compaction has removed older values in favor of the missing ones, so this is damage.
     epochs = tuple(entry for entry in head.epochs if entry[1] < end)
     return replace(head, end=end, epochs=epochs, pages=tuple(pages), pieces=tuple(pieces))

@@ -50,6 +50,13 @@ class SnapshotLabel(Label, frozen=True, kw_only=True):
     index: int
     defaults: dict[str, str] | None = None
     """The result of `defaults_in_force` on the node that wrote it. None up to 0.6.0."""
+    counter: int = 0
+    """Like `taken_ms`, but it rises even if a clock steps back. 0.8.0 does not write it."""
+
+    @property
+    def serial(self) -> int:
+        """Orders the snapshots of one generation."""
+        return self.counter or self.taken_ms
 
 
 def defaults_in_force(broker: Mapping[str, SettingValue]) -> dict[str, str]:

@@ -30,6 +30,7 @@ if TYPE_CHECKING:
     from rivven.cluster.tiering.remote_log_view import RemotePart
 
 VERSIONS_KEPT: Final = 16
+_UNREACHABLE_END: Final = 1 << 62
 _INLINE_BYTES: Final = 32 << 10
 """A larger history is compressed in a thread, so that it does not hold up the event loop."""
 
@@ -38,7 +39,7 @@ class Version(Struct, frozen=True, array_like=True, gc=False):
     """An object with at least this `counter` and `end` has everything from before `complete_ms`."""
 
     counter: int
-    """That of a manifest's head, which trims and erasures raise too. For the metadata, its `taken_ms`."""
+    """That of a manifest's head, which trims and erasures raise too. For the metadata, its `serial`."""
     end: int
     complete_ms: int = 0
 
@@ -76,22 +77,37 @@ class UploadHistory(Struct):
     complete_ms: int = 0
     metadata: list[Version] = []
     partitions: dict[PartitionById, PartitionHistory] = {}
+    oldest_serial: int = 0
+    """An older snapshot may list a deleted topic whose versions are forgotten, so nothing dates it."""
 
-    def has_seen(self, snapshot_ms: int) -> bool:
-        """Whether the node has run with the metadata of that date. If not, it may list deleted topics."""
-        return self.complete_ms >= snapshot_ms or any(each.counter >= snapshot_ms for each in self.metadata)
+    def has_seen(self, serial: int) -> bool:
+        """Whether the node has run with the metadata of that serial. If not, it may list deleted topics."""
+        return self.complete_ms >= serial or any(each.counter >= serial for each in self.metadata)
 
     async def record(
-        self, partitions: Iterable[Partition], topics: Container[UUID], snapshot_ms: int, complete_ms: int
+        self,
+        partitions: Iterable[Partition],
+        topics: Container[UUID],
+        serial: int,
+        complete_ms: int,
+        *,
+        lists_deleted_topics: bool = False,
     ) -> None:
-        """Notes the present versions. `snapshot_ms` is the date of the uploaded metadata, or 0 if unknown."""
-        self.partitions = {key: each for key, each in self.partitions.items() if key[0] in topics}
+        """Notes the present versions. `serial` is that of the uploaded metadata, or 0 if unknown."""
+        for key in [key for key in self.partitions if key[0] not in topics]:
+            if lists_deleted_topics:
+                # A restore would bring it back, and its last records may never have been uploaded.
+                add_version(self.partitions[key].versions, Version(0, _UNREACHABLE_END))
+            else:
+                del self.partitions[key]
+                self.oldest_serial = serial
         # A version that is uploaded during a pause has all that the one before had.
         async for partition in iterate_with_pauses(partitions):
             if partition.remote is not None:
                 self._record_partition(partition, partition.remote, complete_ms)
-        if snapshot_ms:
-            add_version(self.metadata, Version(snapshot_ms, 0, complete_ms))
+        if serial:
+            self.oldest_serial = min(self.oldest_serial, serial)  # Serials restart if the snapshot is lost.
+            add_version(self.metadata, Version(serial, 0, complete_ms))
         self.complete_ms = complete_ms
 
     def _record_partition(self, partition: Partition, part: RemotePart, complete_ms: int) -> None:
@@ -149,7 +165,9 @@ class Histories(NamedTuple):
         """Returns the value for `Contents.limit_ms`, given the manifests that the backup really has."""
         if (snapshot := contents.snapshot) is None:
             return None
-        limits = [_limit_ms([node.metadata for node in self.nodes if node.metadata], snapshot.taken_ms, 0)]
+        if any(snapshot.serial < node.oldest_serial for node in self.nodes):
+            return 0
+        limits = [_limit_ms([node.metadata for node in self.nodes if node.metadata], snapshot.serial, 0)]
         for partition, head in heads.items():
             # An interrupted restore has raised the counter by as much as the generation.
             counter = head.counter - max(0, head.generation - snapshot.generation)

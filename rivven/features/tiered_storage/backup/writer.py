@@ -119,8 +119,8 @@ class BackupWriter:
         self._backlog = UploadBacklog()
         self._history: UploadHistory | None = None
         """None until that of the last run has been read."""
-        self._snapshot_ms = 0
-        """The date of the metadata snapshot that this node has last written or found."""
+        self._snapshot_serial = 0
+        """The serial of the metadata snapshot that this node has last written or found."""
         self._uploaded: tuple[object, object] | None = None
         """The key store's version and the list of manifests at the last upload of the key store."""
         self._changes, self._deletions, self._saved_changes = 1, 1, 0
@@ -417,7 +417,7 @@ class BackupWriter:
         found, etag = await self._read_label(key, SnapshotLabel)
         if not self._is_controller:
             if found is not None:
-                self._snapshot_ms = found.taken_ms
+                self._snapshot_serial = found.serial
             # The metadata index decreases only in a recovery, and then the controller overwrites the
             # snapshot.
             if found is not None and found.index >= needed:
@@ -427,7 +427,11 @@ class BackupWriter:
                 self._saved_ms = max(self._saved_ms, found.taken_ms if found else 0)
                 return
         defaults = object_format.defaults_in_force(self._metadata.broker_values)
-        label = SnapshotLabel(**self._label_fields(), index=self._metadata.index, defaults=defaults)
+        previous = max(self._snapshot_serial, found.serial if found else 0)
+        counter = max(self._now_ms(), previous + 1)
+        label = SnapshotLabel(
+            **self._label_fields(), index=self._metadata.index, defaults=defaults, counter=counter
+        )
         users = self._refresh_directory_users()
         changes, events = self._changes, self._metadata.image.events()
         encoded = [records.encode(event) async for event in iterate_with_pauses(events)]
@@ -448,7 +452,7 @@ class BackupWriter:
                 raise
             return
         self._saved_changes, self._saved_ms = changes, label.taken_ms
-        self._snapshot_ms = label.taken_ms
+        self._snapshot_serial = label.serial
 
     async def _encryption_histories(self) -> list[TopicHolders]:
         """Returns, for each topic, whether it has ever had unencrypted records. A single node stores that
@@ -490,7 +494,13 @@ class BackupWriter:
         if self._history is not None:
             complete_ms = led_complete_ms or beat.complete_ms
             agreed_ms = complete_ms - self._skew_ms() if complete_ms else 0
-            await self._history.record(self._replicas, image.topics_by_id, self._snapshot_ms, agreed_ms)
+            await self._history.record(
+                self._replicas,
+                image.topics_by_id,
+                self._snapshot_serial,
+                agreed_ms,
+                lists_deleted_topics=self.lists_deleted_topics,
+            )
             content += await self._history.encode()
         await self._store.put(object_format.heartbeat_key(self._generation, beat.node), [content])
 

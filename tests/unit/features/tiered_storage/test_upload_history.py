@@ -82,3 +82,11 @@ async def test_history_of_busy_partitions_has_a_bounded_size_and_lets_other_task
     assert len(msgpack.encode(history)) < 512 * len(partitions)
     await history.record((), (), 0, number)
     assert not history.partitions
+
+
+@pytest.mark.parametrize(("serial", "listed", "wanted"), [(50, True, 300), (400, False, 0)])
+async def test_deleted_topic_limits_the_time_of_a_snapshot_that_lists_it(serial, listed, wanted):
+    history = UploadHistory(300, [Version(50, 0, 300)], {ORDERS: PartitionHistory(list(LED))})
+    await history.record((), (), serial, 500, lists_deleted_topics=listed)
+    heads = {ORDERS: ManifestHead("", counter=4, end=20)}
+    assert Histories([history], True).limit_ms(CONTENTS, heads) == wanted
