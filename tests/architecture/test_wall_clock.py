@@ -31,6 +31,7 @@ READ_THE_MACHINE = {
         api.advertised_topology features.registry.record_codec identity.providers.provider_account
         remote.folder.worker""",
     "notices that a file has changed": "core.watched_files",
+    "pauses logins across restarts; a step of the clock costs one more login": "keys.refused_start",
     "keep or judge a segment's time, which `set_segment_mtime` has taken from the broker's clock": """
         log.compaction.swap log.truncated_data log.files log.retention log.wal_replay""",
     "pass a file's time on as its object's": "remote.folder.files remote.folder.objects",
@@ -64,6 +65,7 @@ JUDGE_BY_THE_DATE = {
     "count jobs for a preview, and change nothing": """
         features.dead_letters.affected_jobs groups.share.open_jobs http.views.job_previews""",
     "pauses between early counts; too early does no harm": "audit.decision_counts",
+    "pauses logins across restarts; a step of the clock costs one more login": "keys.refused_start",
     "date counts, estimate growth, or repeat a look or a warning; too early does no harm": """
         app.audit.audit_retention audit.flood_guard audit.repeated_change_counts audit.disk_space
         audit.login_counts features.tenants.audit.writer""",
