@@ -205,6 +205,8 @@ def test_console_sources_page_shows_source_states_with_reasons_as_text(console, 
         reports["shop"] = {"state": "stopped", "reason": HOSTILE}
         until(lambda: shows(HOSTILE))
         assert not console.run("window.hacked")
+        for name in reports:  # They would leave the shared broker unhealthy.
+            admin.forget_source(name)
 
 
 @pytest.mark.nightly
