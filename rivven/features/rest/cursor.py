@@ -22,10 +22,10 @@ Limit (Admin API): partitions of a topic whose records are read without `partiti
 
 NO_EPOCH = -1
 
-_FORMAT, _FORMAT_WITH_RUN = 1, 2
+_FORMAT, _FORMAT_WITH_TIME = 1, 2
 _ALL = -1
 _HEAD = struct.Struct(">B16siH")
-_RUN = struct.Struct(">q")
+_TIME = struct.Struct(">q")
 _POSITION = struct.Struct(">qi")
 _CHECKSUM_BYTES = 4
 
@@ -48,8 +48,8 @@ class Cursor(NamedTuple):
     positions: Mapping[int, Position]
     turn: int = 0
     """The partition whose records come first in the next answer."""
-    run: int = 0
-    """The run of a single node in which the positions were valid (`run_history`), or 0."""
+    valid_ms: int = 0
+    """When the positions were valid (`rollback`), or 0. A single node gives the time of its start."""
 
     def in_turn(self) -> list[int]:
         """Returns the partitions in the order in which they may fill the next answer."""
@@ -80,17 +80,17 @@ class Cursor(NamedTuple):
     def narrowed(self, partition: int) -> Cursor:
         """Returns the cursor for one of the partitions that this one reads."""
         position = self.positions.get(partition, Position(0))
-        return Cursor(self.topic_id, partition, {partition: position}, run=self.run)
+        return Cursor(self.topic_id, partition, {partition: position}, valid_ms=self.valid_ms)
 
 
 def encode_cursor(cursor: Cursor) -> str:
     """Returns text that needs no escaping in a URL or in JSON."""
     partition = _ALL if cursor.partition is None else cursor.partition
     data = _HEAD.pack(
-        _FORMAT_WITH_RUN if cursor.run else _FORMAT, cursor.topic_id.bytes, partition, cursor.turn
+        _FORMAT_WITH_TIME if cursor.valid_ms else _FORMAT, cursor.topic_id.bytes, partition, cursor.turn
     )
-    if cursor.run:
-        data += _RUN.pack(cursor.run)
+    if cursor.valid_ms:
+        data += _TIME.pack(cursor.valid_ms)
     data += b"".join(_POSITION.pack(*position) for _, position in sorted(cursor.positions.items()))
     return urlsafe_b64encode(data + crc32(data).to_bytes(_CHECKSUM_BYTES)).rstrip(b"=").decode()
 
@@ -101,10 +101,10 @@ def decode_cursor(text: str) -> Cursor:
     try:
         data = urlsafe_b64decode(text + "==")[:-_CHECKSUM_BYTES]
         version, topic_id, partition, turn = _HEAD.unpack_from(data)
-        data, run = data[_HEAD.size :], 0
-        if version == _FORMAT_WITH_RUN:
-            (run,) = _RUN.unpack_from(data)
-            data = data[_RUN.size :]
+        data, valid_ms = data[_HEAD.size :], 0
+        if version == _FORMAT_WITH_TIME:
+            (valid_ms,) = _TIME.unpack_from(data)
+            data = data[_TIME.size :]
         positions = [Position(*fields) for fields in _POSITION.iter_unpack(data)]
     except (ValueError, struct.error):
         raise refusal from None
@@ -113,7 +113,7 @@ def decode_cursor(text: str) -> Cursor:
     if partition < _ALL or any(offset < 0 or epoch < NO_EPOCH for offset, epoch in positions):
         raise refusal
     only = None if partition == _ALL else partition
-    cursor = Cursor(UUID(bytes=topic_id), only, dict(enumerate(positions, only or 0)), turn, run)
+    cursor = Cursor(UUID(bytes=topic_id), only, dict(enumerate(positions, only or 0)), turn, valid_ms)
     if encode_cursor(cursor) != text:  # This compares the format and the checksum too.
         raise refusal
     return cursor

@@ -8,7 +8,7 @@ Why no record is skipped
 Only `page` moves a position, and only over batches that a leader has sent. An empty or failed fetch moves
 nothing. An answer without records is refused while a partition has failed, so silence never passes for the
 end. A position that the log no longer has, or that now belongs to other records, gets 410. Leader
-epochs show a truncation, and `run_history` shows a disk that was rolled back.
+epochs show a truncation, and `rollback` finds a disk that was rolled back.
 
 Why nothing is delivered after a revocation
 -------------------------------------------
@@ -47,7 +47,7 @@ from rivven.features.rest.page import PAGE_BYTES_MAX, NeedsWorker, Page, Partiti
 from rivven.features.rest.read_query import ReadQuery, parse_read_query
 from rivven.features.rest.read_start import find_start
 from rivven.features.rest.request import RestRequest
-from rivven.features.rest.run_history import surviving_ends
+from rivven.features.rest.rollback import RollbackCheck
 from rivven.http.admin.problem_details import Problem
 from rivven.http.relay.debts import InDebt
 from rivven.http.relay.fetch import Fetched, fetch
@@ -85,7 +85,7 @@ async def get_records(request: RestRequest) -> Answer:
         with request.reads.waiting(call.subject.principal) if query.wait_s else nullcontext():
             records, cursor = await read.run()
     except _RecordsLost as lost:
-        return error_answer(refusal(GONE, str(lost)), cursor=encode_cursor(lost.cursor))
+        return error_answer(refusal(GONE, str(lost)), cursor=read.cursor_text(lost.cursor))
     except InDebt as debt:
         raise refusal(TOO_MANY, debt.message, debt.headers) from None
     except CorruptMessage as error:
@@ -94,7 +94,7 @@ async def get_records(request: RestRequest) -> Answer:
     except UnknownTopicOrPartition:
         read.current_topic()  # It tells a topic that was created again from one that is missing.
         raise
-    return Answer(b'{"records":[%b],"cursor":"%b"}' % (records, encode_cursor(cursor).encode()))
+    return Answer(b'{"records":[%b],"cursor":"%b"}' % (records, read.cursor_text(cursor).encode()))
 
 
 class _Read:
@@ -107,7 +107,7 @@ class _Read:
         self._stored = request.call.stored_topic(request.topic)
         self._services = request.services
         self._kafka = request.services.kafka_relay
-        self._run_number = request.runs[-1].number if request.runs else 0
+        self._rollback = RollbackCheck(request)
         self._now = asyncio.get_running_loop().time
         self._wait_until = self._now() + query.wait_s
 
@@ -136,6 +136,9 @@ class _Read:
                     raise refusal(UNAVAILABLE, "the leaders have sent no records in time; try again")
                 return b"", cursor
             await asyncio.sleep(0 if is_moving else FIRST_PAUSE_S)
+
+    def cursor_text(self, cursor: Cursor) -> str:
+        return encode_cursor(self._rollback.dated(cursor, self._query.cursor))
 
     def _is_over(self, time: float) -> bool:
         return self._now() + FIRST_PAUSE_S >= time  # `fetch` may end a wait that early.
@@ -186,14 +189,15 @@ class _Read:
     def _may_be_rolled_back(self) -> bool:
         """Whether the query continues all partitions from an earlier run, which may have had more of them."""
         cursor = self._query.cursor
-        if cursor is None or not self._request.runs:
-            return False
-        return cursor.partition is None and cursor.run != self._run_number
+        return cursor is not None and cursor.partition is None and self._rollback.is_due(cursor)
 
     async def _find_topic(self) -> Topic:
         """A reader gives up its cursor after a 404 or a 410, so neither may come from outdated metadata."""
+        cursor = self._query.cursor
         with suppress(Problem):
-            return self.current_topic()
+            topic = self.current_topic()
+            if cursor is None or max(cursor.positions) < topic.partitions:
+                return topic
         await self._request.topics.catch_up()
         return self.current_topic()
 
@@ -204,28 +208,19 @@ class _Read:
             reason = f"query.partition: it is needed for a topic with more than {PARTITIONS_MAX} partitions"
             raise refusal(BAD_PAYLOAD, reason)
         if query.cursor is not None:
-            return self._in_this_run(query.cursor.widened(topic.partitions), topic)
+            return await self._checked_for_rollback(query.cursor.widened(topic.partitions), topic)
         partitions = range(topic.partitions) if only is None else [only]
         if query.offset is not None:
             positions = dict.fromkeys(partitions, Position(query.offset))
         else:
             positions = await find_start(self._kafka, self._call, topic, partitions, query.timestamp)
-        return Cursor(topic.topic_id, only, positions, run=self._run_number)
+        return Cursor(topic.topic_id, only, positions)
 
-    def _in_this_run(self, cursor: Cursor, topic: Topic) -> Cursor:
-        """Returns the cursor for the current run, if all that it has passed has survived the starts since."""
-        if cursor.run == self._run_number:
+    async def _checked_for_rollback(self, cursor: Cursor, topic: Topic) -> Cursor:
+        """Returns the cursor, if all that it has passed has survived the starts since."""
+        if not self._rollback.is_due(cursor):
             return cursor
-        ends = surviving_ends(self._request.runs, cursor.run, topic.topic_id, cursor.positions)
-        positions, lost = dict(cursor.positions), []
-        for index, (offset, _) in cursor.positions.items():
-            if index >= topic.partitions:
-                lost.append(f"partition {index} no longer exists")
-                del positions[index]
-            elif offset > ends.get(index, offset):
-                lost.append(f"partition {index} was rolled back from offset {offset} to {ends[index]}")
-                positions[index] = Position(ends[index])
-        cursor = cursor._replace(positions=positions, run=self._run_number)
+        lost, cursor = await self._rollback.find_losses(cursor, topic)
         if lost:
             raise _RecordsLost(lost, cursor)
         return cursor
@@ -273,7 +268,7 @@ class _Read:
                     lost.append(f"offsets {offset} to {each.log_start - 1} of partition {index} are gone")
             elif offset <= each.diverged_at:
                 # The position was found in an epoch that has ended without a record.
-                cursor = cursor.corrected(index, Position(offset))
+                cursor = cursor.corrected(index, Position(offset, each.shared_epoch))
             elif query.offset is not None:
                 raise refusal(BAD_PAYLOAD, f"query.offset: it is beyond the end of partition {index}")
             else:

@@ -31,4 +31,4 @@ class RestRequest:
     topics: TopicFinder
     reads: ReadPools
     runs: Sequence[Run]
-    """A single node's recent runs, which end with the current one. A node of a cluster has none."""
+    """This node's recent runs, which end with the current one."""

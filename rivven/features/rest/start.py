@@ -26,14 +26,20 @@ class RestFeature:
         self._runs: list[Run] = []
 
     async def start(self) -> None:
-        """Records where a single node's logs end. Call it once they are recovered, and before any write."""
+        """Notes where the logs end. Call it with recovered logs and current metadata, before any write."""
         s = self._s
-        if s.cluster is not None or not s.config.serves_rest or not s.replicas:
+        is_stored = s.config.serves_rest and bool(s.replicas)
+        if s.cluster is None and not is_stored:
             return
-        from rivven.features.rest.run_history import encode_ends, record_run
+        from rivven.features.rest.run_history import EndsSince, Run, encode_ends, record_run
 
-        directory, ends = str(s.config.data_dir), encode_ends(s.replicas)
-        self._runs = await asyncio.to_thread(record_run, s.storage.files, directory, self._started_ms, ends)
+        ends = encode_ends(s.replicas, s.metadata.image.topics_by_id, s.config.node.id)
+        run = Run(s.clock.now_ms(), ends)
+        if is_stored:
+            self._runs = await asyncio.to_thread(record_run, s.storage.files, str(s.config.data_dir), run)
+        else:
+            self._runs = [run]  # Other nodes may serve the routes.
+        s.questions.add(EndsSince.answered_by(lambda question: question.answer(self._runs)))
 
     def application(
         self, dispatch: AdminDispatch, host_names: Collection[str], *, own_port: bool
@@ -44,7 +50,7 @@ class RestFeature:
         from rivven.features.rest.run_history import Run, encode_ends
 
         runs = self._runs
-        if not runs and self._s.cluster is None:  # It has started without partitions.
-            runs = [Run(self._started_ms, encode_ends(()))]
+        if not runs:  # A single node has started without partitions.
+            runs = [Run(self._started_ms, encode_ends((), {}, self._s.config.node.id))]
         reads = ReadPools(self._waiting_reads, self._read_bytes)
         return build_rest(self._s, dispatch, self._body_bytes, reads, runs, host_names, own_port=own_port)

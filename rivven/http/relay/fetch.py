@@ -52,6 +52,8 @@ class Fetched(NamedTuple):
     diverged_at: int = -1
     """Where the log has been truncated below the offset, as the given leader epoch shows. The error is then
     OFFSET_OUT_OF_RANGE."""
+    shared_epoch: int = -1
+    """The leader epoch that ends at `diverged_at`."""
     leader: int = -1
     """The node that has sent the batches."""
 
@@ -214,9 +216,9 @@ def _answer(entry: m.FetchResponse.PartitionData, node: int, *, is_local: bool) 
     empty = Fetched(log_start=entry.log_start_offset, stable_end=entry.last_stable_offset)
     if code:
         return empty._replace(error=RivvenError("", code))
-    if entry.diverging_epoch is not None:
+    if (diverging := entry.diverging_epoch) is not None:
         error = OffsetOutOfRange("the partition was truncated below this offset")
-        return empty._replace(error=error, diverged_at=entry.diverging_epoch.end_offset)
+        return empty._replace(error=error, diverged_at=diverging.end_offset, shared_epoch=diverging.epoch)
     aborted = [(each.first_offset, each.producer_id) for each in entry.aborted_transactions or ()]
     assert not isinstance(entry.records, list)  # Only a response being encoded holds a list.
     return empty._replace(batches=bytes(entry.records or b""), aborted=aborted, leader=node)

@@ -39,7 +39,7 @@ def rendered(data, offset=0, limit=100):
     return json.loads(b"[%b]" % records), moved
 
 
-def test_cursor_without_a_run_has_the_released_format():
+def test_cursor_without_a_time_has_the_released_format():
     cursor, released = (
         Cursor(TOPIC, None, {0: Position(5, 3)}, 1),
         "AQAAAAAAAAAAAAAAAAAAAAf_____AAEAAAAAAAAABQAAAAOYw_xJ",
@@ -47,12 +47,12 @@ def test_cursor_without_a_run_has_the_released_format():
     assert (decode_cursor(released), encode_cursor(cursor)) == (cursor, released)
 
 
-@pytest.mark.parametrize("run", [0, 1_798_833_600_000])
-def test_a_cursor_is_refused_after_any_cut_or_changed_character(run):
-    cursor = Cursor(TOPIC, None, {0: Position(2**63 - 1, 3), 1: Position(0)}, 1, run)
+@pytest.mark.parametrize("valid_ms", [0, 1_798_833_600_000])
+def test_a_cursor_is_refused_after_any_cut_or_changed_character(valid_ms):
+    cursor = Cursor(TOPIC, None, {0: Position(2**63 - 1, 3), 1: Position(0)}, 1, valid_ms)
     text = encode_cursor(cursor)
     assert decode_cursor(text) == cursor
-    assert decode_cursor(encode_cursor(cursor.narrowed(9))) == Cursor(TOPIC, 9, {9: Position(0)}, run=run)
+    assert decode_cursor(encode_cursor(cursor.narrowed(9))) == Cursor(TOPIC, 9, {9: Position(0)}, 0, valid_ms)
     for at, character in enumerate(text):
         for wrong in text[:at], text[:at] + ("B" if character == "A" else "A") + text[at + 1 :]:
             with pytest.raises(ValueError, match="incomplete"):

@@ -9,7 +9,14 @@ from confluent_kafka.admin import NewPartitions
 
 from rivven.features.rest import run_history
 from rivven.features.rest.cursor import decode_cursor, encode_cursor
-from rivven.features.rest.run_history import FILE_NAME, encode_ends, record_run, surviving_ends
+from rivven.features.rest.run_history import (
+    FILE_NAME,
+    EndsSince,
+    Run,
+    encode_ends,
+    record_run,
+    surviving_ends,
+)
 from rivven.log.files import OsFiles
 from tests.features.rest.door import Door
 from tests.features.rest.reading import offered_cursor, page, values, write
@@ -18,7 +25,7 @@ from tests.shipped.broker import ShippedBroker
 TOPIC = UUID(int=7)
 
 
-def start(directory, now_ms, *ends):
+def start(directory, now_ms, *ends, rows=()):
     """An end of None stands for an offline log."""
     partitions = [
         SimpleNamespace(
@@ -26,7 +33,8 @@ def start(directory, now_ms, *ends):
         )
         for index, end in enumerate(ends)
     ]
-    return record_run(OsFiles(), str(directory), now_ms, encode_ends(partitions))
+    topics = {TOPIC: SimpleNamespace(partitions=len(ends), rows=rows)}
+    return record_run(OsFiles(), str(directory), Run(now_ms, encode_ends(partitions, topics, 1)))
 
 
 def test_run_is_compared_with_the_first_later_start_that_knows_the_partition(tmp_path):
@@ -44,9 +52,16 @@ def test_history_is_bounded_and_ordered_despite_a_crash_loop_and_a_clock_that_go
     tmp_path, monkeypatch
 ):
     monkeypatch.setattr(run_history, "RUNS_KEPT", 2)
-    for now_ms, end in (10, 1), (20, 2), (30, 3), (5, 3):
+    for now_ms, end in (10, 1), (20, 2), (30, 3), (40, 3):
         runs = start(tmp_path, now_ms, end)
-    assert [run.number for run in runs] == [20, 31]
+    assert [run.started_ms for run in runs] == [20, 40]
+    assert [run.started_ms for run in start(tmp_path, 25, 4)] == [20, 25]
+
+
+def test_node_reports_only_in_sync_replicas_and_only_if_it_has_started_since(tmp_path):
+    runs = start(tmp_path, 10, 4, 2, rows=[SimpleNamespace(synced=(1, 2)), SimpleNamespace(synced=(2,))])
+    assert EndsSince(9, TOPIC, [0, 1]).answer(runs) == {0: 4}
+    assert EndsSince(10, TOPIC, [0, 1]).answer(runs) is None
 
 
 def test_damaged_or_unwritable_history_warns_and_stops_no_start(tmp_path, caplog):
@@ -82,7 +97,7 @@ def test_cursor_skips_nothing_after_a_disk_is_rolled_back(tmp_path):
         shutil.rmtree(broker.data)
         (tmp_path / "copy").rename(broker.data)
 
-        released = encode_cursor(decode_cursor(intact)._replace(run=0))
+        released = encode_cursor(decode_cursor(intact)._replace(valid_ms=0))
         for total in (
             3,
             6,
