@@ -84,7 +84,7 @@ SECTIONS = {
             "rivven_cli.commands.transaction", "transaction", "List and abort transactions, and delete ids."
         ),
         "transform": LazyCommand(
-            "rivven_cli.transform.commands", "transform", "Deploy Wasm modules between topics."
+            "rivven_cli.transform.commands", "transform", "Deploy Wasm modules that transform records."
         ),
         "wasm": LazyCommand(
             "rivven_cli.commands.wasm", "wasm", "Sign, import and revoke the modules of transforms."
@@ -126,7 +126,7 @@ SECTIONS = {
             "rivven_cli.tenant.commands", "tenant", "Create, list, suspend and erase tenants."
         ),
         "namespace": LazyCommand(
-            "rivven_cli.commands.namespace", "namespace", "Create, list and delete namespaces."
+            "rivven_cli.commands.namespace", "namespace", "Manage namespaces: a tenant's virtual clusters."
         ),
         "rbac": LazyCommand(
             "rivven_cli.commands.rbac", "rbac", "Manage a tenant's policies, and who has its roles."
@@ -148,7 +148,7 @@ SECTIONS = {
         "tls": LazyCommand("rivven_cli.tls.commands", "tls", "Create, inspect and verify certificates."),
         "keys": LazyCommand("rivven_cli.keys.commands", "keys", "Manage the keys of encrypted storage."),
         "erase": LazyCommand(
-            "rivven_cli.erase.commands", "erase", "Erase one person's records, with a certificate."
+            "rivven_cli.erase.commands", "erase", "Erase one person's records, with signed proof."
         ),
         "audit": LazyCommand(
             "rivven_cli.audit.commands", "audit", "Verify, follow, search and export audit logs."

@@ -26,8 +26,8 @@ SETTINGS_DIFFER: Final = FindingCode(
     "SETTINGS_DIFFER",
     Severity.WARNING,
     "config",
-    "Running nodes differ in a [key that must be equal](cluster-status.md#keys-that-must-be-equal), or only"
-    " some have a listener.",
+    "Running nodes differ in a [setting that must be equal](cluster-status.md#keys-that-must-be-equal), or"
+    " only some have a listener.",
     "give all nodes the same value, and restart those that change, one by one",
     unhealthy=True,
 )

@@ -43,7 +43,7 @@ EXPIRY_UNKNOWN: Final = FindingCode(
     "EXPIRY_UNKNOWN",
     Severity.UNKNOWN,
     "expiry",
-    "A node does not answer, or cannot tell when something expires.",
+    "A node does not answer, or cannot tell when a certificate, CRL, token or key expires.",
     "repair the file, the key provider or the node that is named",
 )
 NEXT_EXPIRY: Final = FindingCode(

@@ -24,7 +24,8 @@ JOBS_BACKLOG: Final = FindingCode(
     "JOBS_BACKLOG",
     Severity.WARNING,
     "queue",
-    f"More than {BACKLOG_JOBS:,} jobs of a work queue are due in one topic. Delayed jobs do not count.",
+    f"More than {BACKLOG_JOBS:,} jobs of a work queue (records of a share group) are due in one topic."
+    " Delayed jobs do not count.",
     "start or add workers",
 )
 JOBS_DEAD: Final = FindingCode(

@@ -183,7 +183,7 @@ def _verify_client_final(token: bytes, offer: _Offer, now_ms: int) -> Step:
     name, logins = offer.name, offer.logins
     final = parse_client_final(token)
     proved: tuple[ScramVerifier, bytes] | None = None
-    failure = "there is no verifier to check the client's proof against"
+    failure = "there is no stored SCRAM credential to check the client's proof against"
     # Try every verifier, so that timing does not reveal which of two valid secrets was used.
     for verifier in offer.verifiers:
         try:

@@ -67,7 +67,7 @@ _ALLOW, _DENY, _ERASE = Verdict.ALLOW, Verdict.DENY, Operation.ERASE
 SUPER_USER = Decision.allow("super user", engine=SUPER_USERS, rule="authorization.super_users")
 STORED_SUPER_USER = Decision.allow("super user", engine=SUPER_USERS, rule="settings of the user")
 _NO_ENGINE = Decision.deny("no authorizer is configured")
-_NOT_NAMED = Decision.no_opinion("only a role or a policy that names erase allows it")
+_NOT_NAMED = Decision.no_opinion("only a role or a policy that names the action erase allows it")
 _NO_CEILING = Decision.deny("the scope of the token cannot be evaluated", engine=SCOPE)
 
 

@@ -150,8 +150,8 @@ def _why_no_exact_rule(member: str, action: Action) -> str:
     if action.resource_name == WILDCARD:
         if (action.operation, action.resource_type) == (Operation.WRITE, ResourceType.TOPIC):
             return (
-                "An ACL on topic:* would grant access to every topic. A producer that is refused its id"
-                " needs WRITE on only one topic. Ask about the topic that it writes to."
+                "An ACL on topic:* would grant access to every topic. A producer that is denied a producer id"
+                " (InitProducerId) needs WRITE on only one topic. Ask about the topic that it writes to."
             )
         return f"An ACL on {word}:* would grant access to every {word}. Ask about one by its name."
     if (action.operation, action.resource_type) == (Operation.CREATE, ResourceType.CLUSTER):

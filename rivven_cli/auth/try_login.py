@@ -37,7 +37,7 @@ _LOCAL_NAME_HINT = "set auth.password_provider.prefix, or rename the local user"
 @click.option("--look-up", is_flag=True, help="Ask without a password, as the broker's rechecks do.")
 @output_option
 def try_login(name: str, file: Path, password_file: Path | None, look_up: bool, output: str) -> None:
-    """Try a login with the password provider, and show each step, the principal and the groups.
+    """Try a login with the password provider (such as LDAP), and show each step, the principal and groups.
 
     It needs no running broker. It exits with 11 if the login is refused, and with 10 if the provider is
     unavailable. Of the local users, it knows only those that the configuration and the users file name.

@@ -172,7 +172,7 @@ def explain(
     token_id: str | None,
     output: str,
 ) -> None:
-    """Show the authorization decision, each engine's result, and what would change it."""
+    """Show the authorization decision, the results of ACLs, roles and policies, and what would change it."""
     query: list[tuple[str, str]] = [("action", action), ("resource", resource)]
     query += [("groups", plain_name(session, "Group", group)) for group in groups]
     given = {

@@ -125,21 +125,21 @@ def allow(
 @output_option
 @pass_session
 def consents(session: CliSession, all_: bool, output: str) -> None:
-    """On the source cluster: list the consents, which allow bridges to mirror topics."""
+    """On the source cluster: list the permissions (consents) that bridges have to mirror topics."""
     found = rest.list_consents(session.admin)
     show_rows(
         output, [_row(each) for each in found if all_ or each["state"] in ("active", "refused")], _COLUMNS
     )
 
 
-@click.command(short_help="On the source cluster: revoke a bridge's consent to mirror topics.")
+@click.command(short_help="On the source cluster: revoke a bridge's permission to mirror topics.")
 @click.argument("name")
 @yes_option
 @dry_run_option
 @output_option
 @pass_session
 def revoke(session: CliSession, name: str, yes: bool, dry_run: bool, output: str) -> None:
-    """At the source: revoke the consent NAME, and close the bridge's connections."""
+    """On the source cluster: revoke NAME, a bridge's permission to mirror topics, and disconnect it."""
     if dry_run:
         rest.delete_consent(session.admin.dry_run(), name)
         report_dry_run(output, f"revoke the consent {name}", {"name": name})

@@ -101,7 +101,7 @@ def secret(id_of: str | None, output: str) -> None:
 @click.option("--new", type=_FILE, metavar="FILE", required=True, help="The file that receives a new secret.")
 @output_option
 def prepare_secret(config_path: Path, old: Path, new: Path, output: str) -> None:
-    """Write the two files for a rotation of the cluster's secret. Never overwrites a file in use."""
+    """Write the old and the new cluster secret to files, for a rotation. Never overwrites a file in use."""
     from rivven.peers.secret import Secret, new_secret, read_secrets
 
     cluster = load_config(config_path, False).cluster

@@ -97,7 +97,7 @@ def list_(session: CliSession, streams: bool, output: str) -> None:
 @output_option
 @pass_session
 def describe(session: CliSession, name: str, streams: bool, all_settings: bool, output: str) -> None:
-    """Show a group's settings, members and lag with its causes, or the states of a share group's jobs."""
+    """Show a group's settings, members and lag with its causes, or the states of a share group's records."""
     from rivven_client.admin.groups import group_settings
     from rivven_client.admin.lag import LagReport
     from rivven_client.admin.own_rights import sees_group_settings

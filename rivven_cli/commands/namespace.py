@@ -75,7 +75,7 @@ def create(session: CliSession, name: str, quotas: tuple[str, ...], output: str)
 @output_option
 @pass_session
 def list_(session: CliSession, tenant: str | None, output: str) -> None:
-    """List the namespaces of a tenant: by default your own, and for the operator those of all."""
+    """List the namespaces of a tenant: by default your own, and for the cluster's operator those of all."""
     from rivven_client.admin.tenants import list_namespaces
 
     show_rows(output, list_namespaces(session.admin, tenant), ("name", "state", "used", "quotas"))
@@ -119,7 +119,10 @@ def alter(
 @output_option
 @pass_session
 def delete(session: CliSession, name: str, yes: bool, dry_run: bool, output: str) -> None:
-    """Delete a namespace with its topics, groups, ACLs and data rules. Its sessions are closed."""
+    """Delete a namespace with its topics, groups, ACLs, and masking and validation rules.
+
+    Its sessions are closed.
+    """
     from rivven_client.admin.tenants import END_SECONDS, namespace_parts
 
     parts = namespace_parts(name)

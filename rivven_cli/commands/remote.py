@@ -83,7 +83,7 @@ def remote() -> None:
 @output_option
 @pass_session
 def status(session: CliSession, path: Path | None, output: str) -> None:
-    """Show how old the backup is, whether it is damaged, and which KEKs a restore needs."""
+    """Show how old the backup is, whether it is damaged, and which key-encryption keys a restore needs."""
     if path is None:
         from rivven_client.admin.remote_storage import ANSWER_SECONDS
 

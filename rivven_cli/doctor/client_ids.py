@@ -48,7 +48,9 @@ def id_findings(connection: Connection, ids: Mapping[str, str]) -> Iterator[Find
         use, tried = _USES[setting], f"{setting}={name}"
         need = use.action, f"{use.kind}:{name}"
         if "${" in name:
-            yield skipped(use.check, tried, "the value contains a variable", "write the value into the file")
+            yield skipped(
+                use.check, tried, "the value has a ${...} placeholder", "write the value into the file"
+            )
             continue
         try:
             allowed = _may_use_id(connection, use, name)
@@ -56,7 +58,7 @@ def id_findings(connection: Connection, ids: Mapping[str, str]) -> Iterator[Find
             try:
                 allowed = _is_allowed(connection, *need)
             except ClientFailed as failure:
-                found = f"with this login only the Admin API can tell: {failure.reason}"
+                found = f"with this login, the check needs the Admin API: {failure.reason}"
                 yield skipped(use.check, tried, found, "give --admin-url")
                 continue
         if allowed:

@@ -111,8 +111,8 @@ CLIENT_ID_DENIED: Final = FindingCode(
     "CLIENT_ID_DENIED",
     Severity.ERROR,
     "group",
-    "The user may not use the `group.id` of the client's file. For its `transactional.id`, the line is named"
-    " `txn`.",
+    "The user may not use the `group.id` of the client's file. If its `transactional.id` is denied, `rivven"
+    " doctor` reports that in the line `txn`.",
     "grant the permission that the finding names",
     exit_code=Exit.DENIED,
 )
@@ -135,7 +135,7 @@ NOT_HEALTHY: Final = FindingCode(
     "NOT_HEALTHY",
     Severity.WARNING,
     "health",
-    "The last line of `rivven doctor`: a finding of the broker is an error, or counts as one.",
+    "The last line of `rivven doctor`: a finding of the broker is an error, or makes the cluster unhealthy.",
     "see the lines above",
 )
 

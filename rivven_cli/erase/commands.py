@@ -112,7 +112,7 @@ _order_argument = click.argument("order", callback=_order_id)
 @output_option
 @pass_session
 def list_orders(session: CliSession, output: str) -> None:
-    """List the erasure orders, with their states."""
+    """List the erasure orders (requests to erase records), with their states."""
     orders = list(rest.list_erasures(session.admin))
     columns = ("id", "state", "records", "topics", "ticket", "principal", "starts")
     show_rows(output, list(map(_order_fields, orders)) if output == "table" else orders, columns)

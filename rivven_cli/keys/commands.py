@@ -326,7 +326,7 @@ def shred(
 @output_option
 @pass_session
 def certificates(session: CliSession, output: str) -> None:
-    """List the erasure certificates the broker keeps.
+    """List the broker's erasure certificates, the signed proofs that keys were destroyed.
 
     A pending one is completed by another, once the provider confirms that the last key is destroyed.
     """
@@ -340,7 +340,7 @@ def certificates(session: CliSession, output: str) -> None:
 @output_option
 @pass_session
 def certificate(session: CliSession, id_: str, file: Path, output: str) -> None:
-    """Write an erasure certificate to FILE."""
+    """Write an erasure certificate, the signed proof that keys were destroyed, to FILE."""
     if file.exists():
         raise CommandFailed(f"{file} exists already", "name another file", Exit.EXISTS)
     content = rest.get_erasure_certificate(session.admin, id_)

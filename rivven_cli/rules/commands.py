@@ -236,7 +236,7 @@ def list_(session: CliSession, revision: int | None, output: str) -> None:
 @output_option
 @pass_session
 def history(session: CliSession, output: str) -> None:
-    """List the stored revisions of the data rules: who made each, when, and what it changed."""
+    """List the revisions of the masking and validation rules: who made each, when, and what it changed."""
     revisions = list(rest.list_rule_revisions(session.admin))
     if output == "table":
         rows = [_revision_row(each) for each in revisions]

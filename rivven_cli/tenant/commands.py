@@ -341,7 +341,10 @@ def recover_admin(
 @output_option
 @pass_session
 def initialize(session: CliSession, /, name: str, invitation_file: Path, output: str, **admins: Any) -> None:
-    """Use an invitation to create your tenant's first administrator. It needs no other credentials."""
+    """Create your tenant's first administrator with the invitation, a token from the cluster's operator.
+
+    It needs no other credentials.
+    """
     from rivven_client.admin.tenants import initialize_tenant
 
     token, connection = read_password(invitation_file).strip(), session.connection

@@ -43,7 +43,7 @@ _COLUMNS: Final = (
 
 @click.group()
 def transform() -> None:
-    """Deploy signed Wasm modules between topics. `rivven connect` runs them."""
+    """Deploy signed Wasm modules that transform records between topics. `rivven connect` runs them."""
 
 
 transform.add_command(try_module)
@@ -109,7 +109,7 @@ def list_transforms(session: CliSession, output: str) -> None:
 @output_option
 @pass_session
 def describe(session: CliSession, name: str, output: str) -> None:
-    """Show the transform NAME: its state, its deployment, and the input that was deleted unread."""
+    """Show the transform NAME: its state, its deployment, and input records deleted before it read them."""
     found = next((each for each in rest.list_transforms(session.admin) if each["name"] == name), None)
     if found is None:
         raise CommandFailed(f"there is no transform {name}", "see `rivven transform list`", Exit.NOT_FOUND)

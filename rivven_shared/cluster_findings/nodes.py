@@ -123,7 +123,7 @@ def _left_by_majority(status: ClusterInfo, probe: Probe) -> Finding:
     if own in locked_out_nodes(status, probe):
         cause, remedy = "its cluster secret differs from the others'", LOCKOUT_REMEDY
     elif own in _stalled_nodes(status):
-        cause, remedy = "it waits for its disk", "repair or replace its disk"
+        cause, remedy = "its disk is stalled", "repair or replace its disk"
     else:
         cause, remedy = "it is cut off", "repair its network"
     urls = (node["admin"] for node in status["nodes"] if node["id"] in majority and node["admin"])
@@ -157,7 +157,7 @@ def _why_nobody_has_a_quorum(status: ClusterInfo, probe: Probe) -> tuple[str, st
     stalled = _stalled_nodes(status)
     if 2 * len(running - stalled) <= len(voters):
         return (
-            "most voters run, but too many wait for their disks",
+            "most voters run, but too many have a stalled disk",
             f"repair or replace the disk of {format_nodes(stalled)}",
         )
     return (

@@ -31,7 +31,9 @@ def rotation_findings(nodes: Sequence[NodeInfo]) -> Iterator[Finding]:
     if len(lists) > 1:
         yield SECRETS_DIFFER.finding("the nodes have different secrets")
     elif any(len(ids) > 1 for ids in lists):
-        yield ROTATION_UNFINISHED.finding("the running nodes accept two secrets")
+        yield ROTATION_UNFINISHED.finding(
+            "the running nodes accept two secrets: a rotation of the cluster secret is unfinished"
+        )
 
 
 def locked_out_nodes(status: ClusterInfo, probe: Probe | None) -> list[int]:

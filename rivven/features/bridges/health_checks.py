@@ -14,14 +14,16 @@ BRIDGE_STOPPED: Final = FindingCode(
     "BRIDGE_STOPPED",
     Severity.ERROR,
     "bridge",
-    "A bridge has stopped partitions, or fails to copy them. A pause by an operator is no error.",
+    "A bridge, which mirrors topics from another cluster, has stopped partitions, or fails to copy them. A"
+    " pause by an operator is no error.",
     "`rivven bridge describe NAME` names the partitions, and what each needs",
 )
 BRIDGE_SOURCE_DOWN: Final = FindingCode(
     "BRIDGE_SOURCE_DOWN",
     Severity.ERROR,
     "bridge",
-    "A bridge cannot reach or use its source. A pause by an operator is no error.",
+    "A bridge cannot reach or use its source, the cluster whose topics it mirrors. A pause by an operator is"
+    " no error.",
     "`rivven bridge describe NAME` has the reason",
 )
 

@@ -15,15 +15,15 @@ DATA_RULE_CONFLICT: Final = FindingCode(
     "DATA_RULE_CONFLICT",
     Severity.WARNING,
     "masks",
-    "The data rules of a topic withhold or refuse its records, leave a field unmasked, or prevent"
-    " tombstones from deleting records.",
+    "A topic's masking and validation rules (data rules) withhold or refuse its records, leave a field"
+    " unmasked, or prevent tombstones from deleting records.",
     "change the rule, the schema or the topic's setting",
 )
 DATA_RULES_UNCHECKED: Final = FindingCode(
     "DATA_RULES_UNCHECKED",
     Severity.UNKNOWN,
     "masks",
-    "The data rules were not tested on the records of some topics.",
+    "The masking and validation rules (data rules) were not tested on the records of some topics.",
     "run the check as a user who may read the records unmasked, or test the rules with `rivven rules test`",
 )
 

@@ -17,8 +17,8 @@ REMOTE_FAULT: Final = FindingCode(
     "REMOTE_FAULT",
     Severity.ERROR,
     "remote",
-    "A node has an open [fault](bucket.md#faults) of the bucket or folder. Uploads may fail, and records that"
-    " are only there may be unreadable.",
+    "A node has an unresolved [fault](bucket.md#faults) of the bucket or folder that holds tiered storage or"
+    " the backup. Uploads may fail, and records that are only there may be unreadable.",
     "follow the finding's advice; `rivven remote status` lists the faults",
     exit_code=ExitCode.STORAGE,
 )

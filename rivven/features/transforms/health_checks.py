@@ -16,7 +16,7 @@ TRANSFORM_LOST_OFFSETS: Final = FindingCode(
     "TRANSFORM_LOST_OFFSETS",
     Severity.WARNING,
     "transform",
-    "A transform's offsets have expired or were deleted. It waits until they are set.",
+    "A Wasm transform's committed offsets have expired or were deleted. It waits until they are set.",
     "set them with `rivven group reset-offsets`",
 )
 TRANSFORM_SKIPPED_INPUT: Final = FindingCode(

@@ -161,7 +161,7 @@ class RequestAuthentication:
             step = Rejected(f"the client certificate is refused: {distrusted}")
         if isinstance(step, Authenticated) and (whose := step.credential.for_kafka_only):
             # Refuse it here, because some routes need no permission, such as listing one's own tokens.
-            step = Rejected(f"the token of a {whose} is for Kafka only")
+            step = Rejected(f"the token of a {whose} works only over the Kafka protocol, not HTTP")
         if isinstance(step, Authenticated) and self._has_expired(step):
             step = Rejected(f"the credential of {step.principal} has expired")
         if isinstance(step, Authenticated):

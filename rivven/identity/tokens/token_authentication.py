@@ -106,11 +106,15 @@ class TokenAuthentication:
         self.origins: dict[str, Callable[[Credential], str | None]] = {}
         """By origin kind: a function that returns why such a credential is no longer valid, or None. A token
         whose origin kind has no entry is refused."""
-        self.judge_maker: Callable[[Credential], str | None] = lambda _origin: "its creator cannot be checked"
+        self.judge_maker: Callable[[Credential], str | None] = lambda _origin: (
+            "the user who created the token cannot be checked"
+        )
         """Takes the place of `origins` if a user of the password provider has made a token for somebody else.
         Only tokens of 0.7.0 have such an origin.
         """
-        self.consents: Callable[[str, Consent], str | None] = lambda *_: "its consent cannot be checked"
+        self.consents: Callable[[str, Consent], str | None] = lambda *_: (
+            "the bridge's permission to mirror topics (its consent) cannot be checked"
+        )
         """A callback for tokens that let a bridge of another cluster connect. It returns why the consent
         behind the token is not valid now, or None.
         """

@@ -23,7 +23,7 @@ TOKEN_ESCAPES_DENIALS: Final = FindingCode(
     Severity.WARNING,
     "tokens",
     "A policy, or a Deny rule for a group or role, may not apply to an API token, because the groups of the"
-    " token's external owner are unknown.",
+    " token's owner, a user of an external identity provider or directory, are unknown.",
     "let the owner log in once (in a cluster, after `rivven cluster upgrade`), or revoke the token",
 )
 

@@ -41,7 +41,8 @@ AUDIT_EXPOSES_TOKEN: Final = FindingCode(
     "AUDIT_EXPOSES_TOKEN",
     Severity.WARNING,
     "audit",
-    "Old lines of an audit trail contain an API token, an invitation or a JWT that still works.",
+    "Old lines of an audit trail contain an API token, a tenant's invitation token or a JWT that still"
+    " works.",
     "revoke it",
 )
 AUDIT_PARTLY_SEARCHED: Final = FindingCode(

@@ -15,7 +15,7 @@ SOURCE_DOWN: Final = FindingCode(
     Severity.ERROR,
     "source",
     "A PostgreSQL source has stopped, retries, waits or no longer reports, so its topics get no changes. A"
-    " source whose runner was shut down is no error.",
+    " source whose `rivven connect` process was shut down is no error.",
     "`rivven source list` says why; for a retired source, run `rivven source delete NAME`",
 )
 SOURCE_TABLES_STOPPED: Final = FindingCode(
@@ -24,7 +24,8 @@ SOURCE_TABLES_STOPPED: Final = FindingCode(
     "source",
     "A PostgreSQL source has stopped capturing some of its tables, so their topics get no changes. It still"
     " captures the other tables.",
-    "`rivven source list` and the runner's log say what each table needs; or add it to `exclude_tables`",
+    "`rivven source list` and the log of `rivven connect` say what each table needs; or add it to"
+    " `exclude_tables`",
 )
 
 _DOWN_STATES: Final = ("stopped", "retrying", "waiting", "silent")
