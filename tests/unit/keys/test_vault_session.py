@@ -156,6 +156,17 @@ def test_secret_id_that_met_a_locked_role_works_as_soon_as_the_lock_ends(server,
     assert session.get(KEY)["latest_version"] == 1
 
 
+def test_status_400_from_a_proxy_counts_as_a_refused_secret_id(server, connect, monkeypatch):
+    """The proxy may have replaced Vault's own refusal, and repeats would then lock the role."""
+    monkeypatch.setenv("TEST_SECRET_ID", "a secret id behind a proxy")
+    server.fault("/login", 400, b"<html>Bad Request</html>", times=1)
+    session = connect("approle")
+    for _ in range(2):
+        with pytest.raises(KeyRefused):
+            session.get(KEY)
+    assert len(server.asked("/login")) == 1
+
+
 def test_concurrent_threads_share_one_vault_login(server: TransitServer, connect: Connect) -> None:
     session = connect("approle")
     for logins in (1, 2):
