@@ -63,6 +63,7 @@ def start_password_provider(s: Services, section: PasswordProviderConfig) -> Non
         _log.warning("%s", no_lookup_warning(section.name, calls.lookup_problem))
         return
     logins.on_answer.append(s.departures.provider_answered)
+    s.departures.can_look_up = True
     s.departures.awaits_provider = partial(_awaits_answer, logins)
     writers = partial(_dead_letter_writers, s, logins)
     installed = set(s.config.offered_mechanisms) - OWN_MECHANISMS

@@ -35,16 +35,23 @@ async def share_suspensions(s: Services) -> None:
     """Learns whom the other nodes have suspended. Call it once this node answers them, before any login."""
     if s.cluster is None:
         return
-    from rivven.identity.providers.suspension_sharing import ListSuspensions, SuspensionSharing
+    from rivven.identity.providers.suspension_sharing import (
+        INTERVAL_WITHOUT_PROVIDER_SECS,
+        FindEntries,
+        ListSuspensions,
+        SuspensionSharing,
+    )
 
     s.questions.add(ListSuspensions.answered_by(lambda _asked: s.departures.suspensions()))
+    s.questions.add(FindEntries.answered_by(lambda asked: s.departures.find_entries(asked.names)))
+    s.departures.has_older_node = lambda: s.questions.is_unknown_to_a_live_node(ListSuspensions())
     logins, membership = s.authentication.provider, s.cluster.membership
-    if logins is None or logins.calls.lookup_problem:  # This node would never see a user return.
-        return
     assert membership is not None
     sharing = SuspensionSharing(s.departures, s.questions)
-    await sharing.catch_up(lambda: membership.voters)
-    s.tasks.spawn(sharing.run(logins.round_secs), "suspensions of other nodes")
+    if logins is not None or s.departures.has_external_grants():
+        await sharing.catch_up(lambda: membership.voters)
+    interval_secs = INTERVAL_WITHOUT_PROVIDER_SECS if logins is None else logins.round_secs
+    s.tasks.spawn(sharing.run(interval_secs), "suspensions of other nodes")
 
 
 def _follow_leavers(s: Services, grants: GrantFinder) -> None:

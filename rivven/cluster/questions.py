@@ -175,6 +175,11 @@ class Questions:
                 replies.answers[node_id] = outcome
         return replies
 
+    def is_unknown_to_a_live_node(self, question: Question[Answer]) -> bool:
+        """Whether another node runs a version that cannot answer the question."""
+        others = self._nodes().alive - {self.node_id}
+        return any(self._is_older(node_id, question.known_from) for node_id in others)
+
     def _is_older(self, node_id: int, version: str) -> bool:
         node = self._nodes().by_id.get(node_id)
         if node is None or not node.software:

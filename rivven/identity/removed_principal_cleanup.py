@@ -9,7 +9,7 @@ from __future__ import annotations
 import asyncio
 import logging
 import math
-from collections.abc import Callable, Collection, Sequence
+from collections.abc import Callable, Collection, Iterable, Sequence
 from contextlib import suppress
 from itertools import islice
 from pathlib import Path
@@ -141,8 +141,12 @@ class DepartureService:
         """Called with the users and roles of the files that may be somebody else than before."""
         self.audit: Callable[[AuditEvent], object] = lambda _event: None
         self.recheck_sessions: Callable[[], object] = lambda: None
+        self.can_look_up = False
+        """Whether this node has a provider that looks users up."""
         self.awaits_provider: Callable[[Principal], bool] = lambda _principal: False
         """Whether the provider may have this user, and has not answered about it yet."""
+        self.has_older_node: Callable[[], bool] = lambda: False
+        """Whether a node runs that neither learns suspensions nor backs them up."""
         self._is_named_by_a_denial = is_named_by_a_denial
 
     def start(self) -> None:
@@ -235,8 +239,9 @@ class DepartureService:
     ) -> None:
         """Takes the provider's word on a user. `entry_ids` is None for a refusal, and may be empty."""
         found = {str(user): None if entry_ids is None else fingerprints(map(str.encode, entry_ids))}
+        may_end = is_disabled or self.has_older_node()
         new = self._leavers.observe(
-            "provider", found, self._metadata.image, asked_at, alone=self._is_alone, is_disabled=is_disabled
+            "provider", found, self._metadata.image, asked_at, alone=self._is_alone, may_end=may_end
         )
         self._apply()
         self._warn_of_namesakes(new)
@@ -266,15 +271,34 @@ class DepartureService:
         provided = self._leavers.stored(self._metadata.image).provided
         return _encode(StoredNames(provided=provided, further_departures=departures)).decode()
 
-    def learn(self, told: Sequence[Departure], *, is_starting: bool) -> None:
-        """Takes the `suspensions` of other nodes."""
-        if not told:
-            return
-        self._leavers.learn(
-            told, self._metadata.image, lambda name: self.awaits_provider(Principal.parse(name))
-        )
+    def has_external_grants(self) -> bool:
+        """Whether a token or a stored membership may belong to a user of another node's provider."""
+        image = self._metadata.image
+        members = {member for _, member in image.of(Roles).bindings()}
+        holders = {*map(Principal.parse, members), *image.of(Tokens).owners()}
+        return any(each.kind == "User" and self._users.find(each.name) is None for each in holders)
+
+    def find_entries(self, names: Collection[str]) -> dict[str, Fingerprints]:
+        """Returns those of these users that the provider has, by an answer since this node's start."""
+        present = self._leavers.present["provider"]
+        return {name: present[name] for name in present.keys() & names if not self._is_unanswered(name)}
+
+    def _is_unanswered(self, name: str) -> bool:
+        return not self.can_look_up or self.awaits_provider(Principal.parse(name))
+
+    def learn(
+        self, told: Sequence[Departure], entries: Iterable[dict[str, Fingerprints]], *, is_starting: bool
+    ) -> None:
+        """Takes the `suspensions` of other nodes, and their results of `find_entries`."""
+        if told:
+            self._leavers.learn(told, self._metadata.image, self._is_unanswered)
         if is_starting:
             self._leavers.learn_revocations(told)
+        for found in entries:
+            self._leavers.learn_returns(found)
+        if not self.can_look_up and self.suspensions():  # No round of lookups does this here.
+            self._leavers.forget_ended(self._metadata.image)
+            self._leavers.forget_entries_without_grants()
         self._apply()
 
     # -- suspending ------------------------------------------------------------------------------------------
@@ -292,13 +316,14 @@ class DepartureService:
         self._save_soon()
         seen = list(filter(_is_worth_a_warning, departures))
         new = [each for each in seen if each not in self._logged]
+        may_end = self.has_older_node()
         _warn(
-            [each for each in new if each.has_entry_id],
+            [each for each in new if each.has_entry_id and not may_end],
             "%s has left %s. Its tokens (%d) and role memberships (%d) are suspended until it returns, and"
             " end if it is disabled for auth.removal_grace_secs",
         )
         _warn(
-            [each for each in new if not each.has_entry_id],
+            [each for each in new if may_end or not each.has_entry_id],
             "%s has left %s. Its tokens (%d) and role memberships (%d) are suspended, and end unless it"
             " returns within auth.removal_grace_secs",
         )
@@ -479,6 +504,8 @@ class DepartureService:
             if user is not None and user.enabled:
                 return View("has")
             return View("waits" if self._leavers.view("file", name).state == "waits" else "nothing")
+        if cause == "provider" and not self.can_look_up:  # Its own grace period would never end.
+            return View("nothing")
         view = self._leavers.view(cause, name)
         if cause == "provider" and view.state == "nothing" and self.awaits_provider(Principal.parse(name)):
             return View("unsure")

@@ -23,6 +23,7 @@ Ending cannot be undone, so it is safe only because of these conditions:
 A provider's entry with an id needs no end to keep a namesake out. So while it is only missing, or another has
 its name, it stays departed without limit. Its grace period runs only while the provider says "disabled", or a
 local user has the name. Such a departure can outlive every node that saw it, so the nodes share it.
+A node of 0.8.0 neither learns it nor backs it up, so the grace period also runs while such a node does.
 
 A user whom the file disables is no slip, so that departure has no grace period. It takes only tokens.
 
@@ -189,22 +190,26 @@ class Leavers:
         now: float,
         *,
         alone: bool,
-        is_disabled: bool = False,
+        may_end: bool = False,
     ) -> list[str]:
         """Takes what a source says of some names, with None for those that it lacks.
 
         Returns the names that are new, or that differ from before. A node is `alone` outside of a cluster.
-        `is_disabled` says that the provider has these names, but as disabled accounts.
+        `may_end` lets the grace period run for entries with an id too, as for a disabled account.
         """
         present, new, changed = self.present[source], [], []
         earlier: dict[str, list[Departure]] = {}
         for departure in self._since:
             if departure.cause == source and departure.principal in found:
                 earlier.setdefault(departure.principal, []).append(departure)
+        returned: list[Departure] = []
         for name, own in found.items():
-            known = self._review(earlier.get(name, []), own, now)
-            if known is None:
-                known = present.get(name)
+            known = present.get(name)
+            for departure in self._review(earlier.get(name, []), own, now):
+                returned.append(departure)
+                # At a provider, the namesake that it replaces must depart with its own grants.
+                if source == "file" or not known:
+                    known = departure.fingerprints
             # A running node sees each version of its file, but asks its provider only now and then.
             may_have_missed_it = source == "provider" or name in self._unseen_since_start
             if source == "file":
@@ -223,20 +228,19 @@ class Leavers:
             if present[name] != known:
                 changed.append(name)
         self._begin(new, image, now)
+        for departure in returned:  # Until now, it has kept its grants out of the namesake's departure.
+            self.settle(departure)
         for departure in chain(new, *earlier.values()):
-            if departure.has_entry_id and departure in self._since and not is_disabled:
+            if departure.has_entry_id and departure in self._since and not may_end:
                 self._since[departure] = math.inf
         return changed
 
-    def _review(
-        self, departures: list[Departure], own: Fingerprints | None, now: float
-    ) -> Fingerprints | None:
-        """Applies an observation to a name's departures. Returns the fingerprints of one that is back."""
-        returned = None
+    def _review(self, departures: list[Departure], own: Fingerprints | None, now: float) -> list[Departure]:
+        """Applies an observation to a name's departures. Returns those whose entry is back."""
+        returned = []
         for departure in departures:
             if own is not None and is_same_entry(departure.cause, departure.fingerprints, own):
-                returned = departure.fingerprints
-                self.settle(departure)
+                returned.append(departure)
                 continue
             self.confirm(departure, now)
             if own is None and departure.is_doubted:  # Dropping it would free the grants of an absent name.
@@ -360,6 +364,12 @@ class Leavers:
             self._since[new] = math.inf
             self.version += 1
 
+    def learn_returns(self, entries: Mapping[str, Fingerprints]) -> None:
+        """For a node that cannot look users up: takes the entries that another node's provider has shown."""
+        for departure in self.shared_departures():
+            if not departure.fingerprints.isdisjoint(entries.get(departure.principal, ())):
+                self.settle(departure)
+
     def learn_revocations(self, told: Iterable[Departure]) -> None:
         """For a start: the metadata does not show that a membership was revoked and granted anew."""
         for other in (each for each in told if each.revoked):
@@ -431,8 +441,13 @@ class Leavers:
                 view for view in told if is_same_entry("provider", departure.fingerprints, view.fingerprints)
             ]
         if told:
-            departure.tokens = {token for view in told for token in view.tokens or ()}
-            departure.memberships = {pair for view in told for pair in view.memberships}
+            tokens = {token for view in told for token in view.tokens or ()}
+            memberships = {pair for view in told for pair in view.memberships}
+            if departure.has_entry_id:  # They may also list the grants of an entry that has returned here.
+                tokens &= departure.tokens
+                memberships &= departure.memberships
+            departure.tokens = tokens
+            departure.memberships = memberships
         for earlier in self._of(departure.principal):
             if earlier.has_entry_id and not earlier.is_doubted:
                 departure.exclude(earlier)

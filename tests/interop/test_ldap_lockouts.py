@@ -108,6 +108,23 @@ def test_right_password_works_within_a_minute_of_a_short_lock(broker, slapd, clo
     assert status_of(broker, lars) == 200
 
 
+@pytest.mark.parametrize("remedy", ["clear", "wait"])
+def test_right_password_that_was_retried_through_a_long_lock_is_held(broker, slapd, clock, operator, remedy):
+    user = slapd.add_user(name := f"locked-{remedy}")
+    for number in range(3):
+        assert status_of(broker, Account(name, f"guess-number-{number}")) == 401
+    for _ in range(2):
+        assert status_of(broker, user) == 401
+        clock.advance(60)
+    slapd.unlock(name)
+    assert status_of(broker, user) == 401
+    if remedy == "clear":
+        operator(f"auth clear-refusals {name}")
+    else:
+        clock.advance(15 * 60)
+    assert status_of(broker, user) == 200
+
+
 FIRST_BIND_OF_ANN_TIMES_OUT = """
 from rivven.ldap.connection import Connection
 from rivven.ldap.entries import TimedOut

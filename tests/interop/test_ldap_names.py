@@ -311,6 +311,79 @@ def test_standby_with_other_ids_suspends_also_on_restarted_and_new_nodes_and_end
             cluster.until(lambda: statuses() == {200})
 
 
+def test_returning_entry_gets_nothing_that_its_namesake_was_granted(tmp_path):
+    with Slapd(tmp_path / "primary") as primary, Slapd(tmp_path / "standby", primary.pki) as standby:
+        extra = auth(primary, 1, urls=[primary.ldaps, standby.ldaps])
+        with PlainLoginBroker(tmp_path / "node", settings=SETTINGS, extra=extra).unharmed() as broker:
+            own = token_for(broker, "ann")
+            primary.stop()
+            broker.until(lambda: status_with(broker, own) == 401)
+            Terminal(broker)("role grant admin user:ann")
+            of_namesake = token_for(broker, "ann")
+            assert status_with(broker, of_namesake) == 200
+            primary.start()
+            standby.stop()
+            broker.until(lambda: status_with(broker, own) != 401)
+            assert (status_with(broker, own), status_with(broker, of_namesake)) == (403, 401)
+
+
+ASKS_OFTEN = """
+from rivven.identity.providers import suspension_sharing
+suspension_sharing.INTERVAL_WITHOUT_PROVIDER_SECS = 0.3
+"""
+
+
+@pytest.mark.cluster
+@pytest.mark.timeout(300)
+def test_node_without_the_provider_follows_suspensions_and_returns_and_prevents_no_end(slapd, tmp_path):
+    extra = auth(slapd, 1, user_filter="(!(title=away))")
+    cluster = ShippedCluster(tmp_path, settings=SETTINGS, extra=lambda key: {} if key == 3 else extra)
+    without = cluster[3].patch(ASKS_OFTEN, after_imports=True)
+    with cluster:
+        slapd.add_user("zoe")
+        Terminal(cluster[1])("role grant admin user:zoe")
+        token = token_for(cluster[1], "zoe")
+        cluster.until(lambda: all(status_with(cluster[key], token) == 200 for key in cluster.running))
+        without.stop()
+        slapd.replace(dn_of("zoe"), title="away")
+        cluster.until(lambda: all(status_with(cluster[key], token) == 401 for key in cluster.running))
+        without.start()
+        assert status_with(without, token) == 401
+        slapd.replace(dn_of("zoe"), title="back")
+        cluster.until(lambda: status_with(without, token) == 200)
+        slapd.replace(dn_of("zoe"), title="away")
+        cluster.until(lambda: status_with(without, token) == 401)
+        slapd.disable("zoe")
+        slapd.replace(dn_of("zoe"), title="back")
+        cluster.until(lambda: state_of(without, token) == "revoked")
+
+
+@pytest.mark.cluster
+@pytest.mark.timeout(300)
+def test_missing_users_grants_end_while_a_node_of_0_8_0_runs_whose_backup_would_free_them(slapd, tmp_path):
+    cluster = ShippedCluster(tmp_path / "cluster", 2, settings=SETTINGS, extra=auth(slapd, 1))
+    old, new = cluster[1], cluster[2]
+    old.program = program_of("1cd84a0e", tmp_path)
+    with cluster:
+        tokens = {}
+        for name in ("left-during", "left-later"):
+            slapd.add_user(name)
+            Terminal(new)(f"role grant admin user:{name}")
+            tokens[name] = token_for(new, name)
+        slapd.delete("left-during")
+        cluster.until(lambda: state_of(new, tokens["left-during"]) == "revoked")
+        cluster.until(lambda: "user:left-during of admin" in str([*events(old), *events(new)]))
+
+        old.stop()
+        old.program = new.program
+        old.start()
+        cluster.wait_whole()
+        slapd.delete("left-later")
+        cluster.until(lambda: status_with(new, tokens["left-later"]) == 401)
+        outlast_grace_period(new, slapd, "abe")
+        assert state_of(new, tokens["left-later"]) != "revoked"
+
+
 @pytest.mark.cluster
 @pytest.mark.timeout(300)
 def test_bare_majority_starts_and_learns_the_suspensions(slapd, tmp_path):

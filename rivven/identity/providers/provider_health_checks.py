@@ -88,7 +88,7 @@ async def password_provider(context: _Context) -> AsyncIterator[Finding]:
 
 @health_check(DIRECTORY_USER_SUSPENDED, right=Operation.ALTER)
 async def suspended_users(context: _Context) -> AsyncIterator[Finding]:
-    if context.services.authentication.provider is None:
+    if not hasattr(context.services, "departures"):
         return
     grants: dict[str, list[str]] = {}
     for departure in context.services.departures.suspensions():

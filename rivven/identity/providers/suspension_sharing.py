@@ -9,9 +9,12 @@ from itertools import chain, count
 
 from rivven.cluster.questions import Question, Questions, Replies
 from rivven.identity.removed_principal_cleanup import DepartureService
-from rivven.identity.removed_principals import Departure
+from rivven.identity.removed_principals import Departure, Fingerprints
 
 _log = logging.getLogger("rivven.auth")
+
+INTERVAL_WITHOUT_PROVIDER_SECS = 10.0
+"""How often a node asks that has no provider, and so no `recheck_secs`."""
 
 _RETRY_SECS = 0.25
 _ATTEMPTS_PER_WARNING = 40
@@ -22,6 +25,15 @@ class ListSuspensions(Question[list[Departure]], tag="suspensions"):
 
     known_from = "0.9.0"
     seconds = 2.0
+
+
+class FindEntries(Question[dict[str, Fingerprints]], tag="provider-entries"):
+    """Asks which entries have these names now. A node that cannot look users up sees a return only so."""
+
+    known_from = "0.9.0"
+    seconds = 2.0
+
+    names: set[str]
 
 
 class SuspensionSharing:
@@ -52,5 +64,14 @@ class SuspensionSharing:
     async def _ask(self, *, is_starting: bool) -> Replies[list[Departure]]:
         replies = await self._questions.ask_all(ListSuspensions())
         lists = (each for node, each in replies.answers.items() if node != self._questions.node_id)
-        self._departures.learn(list(chain.from_iterable(lists)), is_starting=is_starting)
+        told = list(chain.from_iterable(lists))
+        entries = [] if self._departures.can_look_up else await self._find_entries(told)
+        self._departures.learn(told, entries, is_starting=is_starting)
         return replies
+
+    async def _find_entries(self, told: list[Departure]) -> list[dict[str, Fingerprints]]:
+        names = {each.principal for each in chain(told, self._departures.suspensions())}
+        if not names:
+            return []
+        replies = await self._questions.ask_all(FindEntries(names))
+        return list(replies.answers.values())

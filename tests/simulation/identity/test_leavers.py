@@ -60,9 +60,7 @@ class Cluster:
     def read(self, node, entry):
         found = {NAME: None if entry in (None, DISABLED) else frozenset(entry.split("+"))}
         leavers, now = self.running[node], self.now + self.offsets[node]
-        leavers.observe(
-            self.source, found, self.image, now, alone=self.size == 1, is_disabled=entry == DISABLED
-        )
+        leavers.observe(self.source, found, self.image, now, alone=self.size == 1, may_end=entry == DISABLED)
         self.save(node)
 
     def read_everywhere(self):
@@ -110,7 +108,9 @@ class Cluster:
             self.read_everywhere()
             for node in self.running:
                 self.ask(node)
-        may_last = self.source == "provider" and self.entry not in ("first", DISABLED)
+        may_last = self.source == "provider" and self.entry != DISABLED
+        if self.entry == "first" and not self.has(OF_NEWCOMER):
+            may_last = False
         for each in self.running.values():
             assert each.departures == (each.shared_departures() if may_last else [])
 
@@ -257,6 +257,22 @@ def test_third_entry_of_a_name_inherits_from_neither_and_the_second_gets_only_it
     for entry, state in ("third", "suspended"), ("second", "valid"):
         cluster.change_to(entry)
         assert (cluster.state_of(OF_LEAVER), cluster.state_of(OF_NEWCOMER)) == ("suspended", state)
+
+
+@pytest.mark.parametrize("seed", SEEDS)
+def test_returning_entry_gets_only_its_own_grants_whichever_nodes_saw_its_namesake_leave(seed):
+    cluster = Cluster(seed, "provider")
+    cluster.change_to("second")
+    cluster.grant(OF_NEWCOMER)
+    for node in cluster.random.sample(range(cluster.size), cluster.random.randrange(cluster.size)):
+        cluster.read(node, None)
+    cluster.entry = "first"
+    for _ in range(100):
+        cluster.churn(lambda _node: "first")
+    cluster.calm_down()
+    assert (cluster.state_of(OF_LEAVER), cluster.state_of(OF_NEWCOMER)) == ("valid", "suspended")
+    cluster.change_to("second")
+    assert (cluster.state_of(OF_LEAVER), cluster.state_of(OF_NEWCOMER)) == ("suspended", "valid")
 
 
 @pytest.mark.parametrize("seed", SEEDS)
