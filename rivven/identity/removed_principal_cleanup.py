@@ -467,7 +467,7 @@ class DepartureService:
             if isinstance(reply, BaseException):
                 raise reply
         name = member_text(departure.principal)
-        what = "is disabled" if departure.cause == "disabled" else "has left for good"
+        what = "is disabled" if departure.cause == "disabled" else "has left for good (no longer exists)"
         _log.info("%s %s: %d tokens and %d memberships ended", name, what, len(tokens), len(memberships))
         details: dict[str, Fact] = {
             "revoked": tokens,

@@ -51,7 +51,7 @@ DIRECTORY_USER_SUSPENDED = FindingCode(
     "directory",
     "A user who has left the directory has suspended roles or tokens. They work again if the same entry"
     " returns.",
-    "if the user has left for good, use `rivven role revoke` and `rivven auth token revoke`",
+    "if the user will not return, use `rivven role revoke` and `rivven auth token revoke`",
 )
 
 
