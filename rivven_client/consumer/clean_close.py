@@ -68,7 +68,7 @@ class FrameWatch(ReaderWatch):
         loops = loops_of(chain(reader, frames))
         self._reads_in_generator = any(each.f_code.co_flags & inspect.CO_GENERATOR for each in reader)
         self._reads_in_loop = bool(loops)
-        return LoopWatch(loops, self.note_failure) if loops else None
+        return LoopWatch(loops, self._buffer, self.note_failure) if loops else None
 
     def close_is_clean(self) -> bool:
         """Whether a close by the caller shows success."""

@@ -3,13 +3,11 @@
 from __future__ import annotations
 
 import dis
-from collections.abc import Iterable, Iterator
-from itertools import takewhile
+from collections.abc import Iterator
 from types import CodeType
 
 _NEVER_GO_ON = ("RETURN_", "RAISE_", "RERAISE", "JUMP_FORWARD", "JUMP_BACKWARD")
 _EXITS = ("RETURN_", "YIELD_VALUE")
-_STATEMENT_ENDS = ("STORE_", "POP_TOP")
 _WITH_ENTRIES = (
     ["BEFORE_WITH"],
     ["COPY", "LOAD_SPECIAL", "SWAP", "SWAP", "LOAD_SPECIAL", "CALL"],  # From Python 3.14 on.
@@ -23,7 +21,6 @@ class ControlFlow:
         bytecode = dis.Bytecode(code)
         self._instructions = list(bytecode)
         self._handlers = bytecode.exception_entries  # type: ignore[attr-defined]
-        self._shared_with_closures = code.co_cellvars
         self.can_catch = any(each.opname == "PUSH_EXC_INFO" for each in self._instructions)
         """Whether the function has a `try` or a `with`."""
         ends = [each.offset for each in self._instructions[1:]] + [len(code.co_code)]
@@ -61,16 +58,6 @@ class ControlFlow:
             handlers.difference_update(self._handlers_of_files())
         return any(name.startswith(_EXITS) for each in handlers for name in self.reached_from(each).values())
 
-    def may_pass_on(self, position: int) -> bool:
-        """Whether a variable of the statement at this position may later get to another function."""
-        start = self.offset_at(position)
-        earlier = (each for each in reversed(self._instructions) if each.offset < start)
-        statement = takewhile(lambda each: not each.opname.startswith(_STATEMENT_ENDS), earlier)
-        iterated = {each.offset for each in self._instructions if each.opname == "GET_ITER"}
-        later = (self.steps[offset] for offset in self.reached_from(start))
-        passed = _variables_in(each for each, following in later if following not in iterated)
-        return not _variables_in(statement).isdisjoint([*passed, *self._shared_with_closures])
-
     def _handlers_at(self, offset: int) -> list[int]:
         return [entry.target for entry in self._handlers if entry.start <= offset < entry.end]
 
@@ -96,12 +83,3 @@ class ControlFlow:
             if depth == 1:
                 return self._instructions[index + 1 :]
         return []
-
-
-def _variables_in(instructions: Iterable[dis.Instruction]) -> set[str]:
-    """Returns the variables that they load. From Python 3.13 on, one instruction may load two."""
-    names: set[str] = set()
-    for each in instructions:
-        if "LOAD_FAST" in each.opname or each.opname == "LOAD_DEREF":
-            names.update(each.argval if isinstance(each.argval, tuple) else [each.argval])
-    return names

@@ -6,6 +6,7 @@ from collections.abc import Callable
 from typing import Generic, Self, TypeVar
 
 from rivven_client.consumer.core import BatchReading
+from rivven_client.consumer.reader_watch import WatchedLoop
 
 Item = TypeVar("Item")
 
@@ -17,10 +18,10 @@ class BlockingItems(Generic[Item]):
     """Iterates over the records or batches that `take` returns, until the consumer is closed."""
 
     def __init__(
-        self, reading: BatchReading, take: Callable[[], Item | None], loop: object | None = None
+        self, reading: BatchReading, take: Callable[[], Item | None], loop: WatchedLoop | None = None
     ) -> None:
         self._reading = reading
-        self._take = take
+        self._take = take if loop is None else loop.track(take)
         self._loop = loop
 
     def __iter__(self) -> Self:

@@ -10,8 +10,8 @@ clean in four shapes:
    generator with a loop of its own, that loop's end must be clean too.
 3. The loop is in a generator, which is closed at its `yield`.
 4. The loop's function, or a caller, has just returned, and drops a generator that it has kept. Their frames
-   are gone by then, so this counts only if none of them can have swallowed an exception, or passed the
-   generator on to a function that did.
+   are gone by then, so this counts only if none of them can have swallowed an exception, and nothing but
+   that loop can have read the generator.
 
 A shape that is missing here only repeats a record. So do not add ways to fail: `commit="on_next"` needs none.
 """
@@ -24,8 +24,13 @@ from dataclasses import dataclass
 from functools import lru_cache
 from itertools import islice
 from types import CodeType, FrameType
+from typing import TypeVar
 
+from rivven_client.consumer.buffer import RecordBuffer
 from rivven_client.consumer.control_flow import ControlFlow
+from rivven_client.consumer.sole_reader import Call, is_in_builtin, is_sole_reader
+
+Item = TypeVar("Item")
 
 _BEFORE_HEAD = ("LOAD_", "PUSH_NULL", "KW_NAMES", "PRECALL", "CALL", "EXTENDED_ARG", "GET_ITER", "GET_AITER")
 """How the names of the instructions begin that wrap an iterator in a `for` statement."""
@@ -46,46 +51,57 @@ class Loop:
 
 
 @dataclass(slots=True)
-class Call:
-    """Where a frame was when a loop began. It has the id, because the frame would keep the iterator alive."""
-
-    frame_id: int
-    code: CodeType
-    position: int
-    has_builtin_open: bool
-
-
-@dataclass(slots=True)
 class RunningLoop:
     """A loop, with its own frame and then the nearest callers."""
 
     loop: Loop
     stack: list[Call]
+    generators: list[Call]
+    """Those through which it reads the consumer, from the innermost."""
 
 
 class LoopWatch:
     """Lives as long as the iterator of a `for` statement, and calls `on_doubt` unless its end is clean."""
 
-    def __init__(self, loops: list[RunningLoop], on_doubt: Callable[[], None]) -> None:
+    def __init__(self, loops: list[RunningLoop], buffer: RecordBuffer, on_doubt: Callable[[], None]) -> None:
         self._loops = loops
+        self._buffer = buffer
         self._on_doubt = on_doubt
+        self._took_at: int | None = None
+        """How many records had been delivered when this loop's generator last took any."""
+
+    def track(self, take: Callable[[], Item]) -> Callable[[], Item]:
+        """A generator may outlive its loop, whose end says nothing of the records that others have taken."""
+        if not self._loops[-1].generators:
+            return take
+
+        def take_and_note() -> Item:
+            item = take()
+            self._took_at = self._buffer.count
+            return item
+
+        return take_and_note
 
     def __del__(self) -> None:
-        if not self._has_ended_cleanly():
-            self._on_doubt()
+        is_clean = False
+        try:
+            is_clean = self._has_ended_cleanly()
+        finally:  # Python ignores a finalizer's exception, even Ctrl-C.
+            if not is_clean:
+                self._on_doubt()
 
     def _has_ended_cleanly(self) -> bool:
         frames = {id(frame): frame for frame in callers(inspect.currentframe())}
         for running in reversed(self._loops):
             frame, loop = frames.get(running.stack[0].frame_id), running.loop
             if frame is None or frame.f_code != loop.code:
-                return _has_left_cleanly(running, frames)
+                return _has_left_cleanly(running, frames, took_last=self._took_at == self._buffer.count)
             if frame.f_lasti not in loop.asking:
                 return frame.f_lasti in loop.clean_ends
         return True
 
 
-def _has_left_cleanly(running: RunningLoop, frames: dict[int, FrameType]) -> bool:
+def _has_left_cleanly(running: RunningLoop, frames: dict[int, FrameType], *, took_last: bool) -> bool:
     """Judges a loop whose frame does not run. `frames` has those that do, from the innermost."""
     if running.loop.code.co_flags & _GENERATORS:
         return True  # From Python 3.13 on, closing a generator at its `yield` need not run it.
@@ -94,27 +110,27 @@ def _has_left_cleanly(running: RunningLoop, frames: dict[int, FrameType]) -> boo
             if (call.frame_id, call.code) == (id(frame), frame.f_code):
                 # After an exception, its traceback keeps the frames until the caller has gone on.
                 has_returned = frame.f_lasti == call.position
-                return has_returned and not _may_hide_failure(running.stack[:depth])
+                return has_returned and _is_clean_return(running, depth, took_last=took_last)
         is_finalizer = frame.f_code.co_flags & _GENERATORS or frame.f_code.co_name == "__del__"
         if not is_finalizer:  # Another function drops the generator, perhaps to clean up after a failure.
             break
     return False
 
 
-def _may_hide_failure(returned: list[Call]) -> bool:
-    if len(returned) == 1 and not _flow_of(returned[0].code).can_catch:
-        return False  # Every release commits here, and `may_pass_on` also doubts harmless programs.
-    for call in returned:
-        flow = _flow_of(call.code)
-        if flow.may_swallow(call.position, has_builtin_open=call.has_builtin_open):
-            return True
-        if flow.may_pass_on(call.position):  # Only the first loop over a generator is watched.
-            return True
-    return False
+def _is_clean_return(running: RunningLoop, depth: int, *, took_last: bool) -> bool:
+    """Judges a loop after the first `depth` functions of its stack have returned."""
+    if depth == 1 and not _flow_of(running.loop.code).can_catch:
+        return True  # This is not proven, but every release commits here, and programs rely on it.
+    if any(map(is_in_builtin, running.stack[1 : depth + 1])):
+        return False  # `map` swallows a StopIteration, and `hasattr` an AttributeError.
+    for call in (*running.generators[1:], *running.stack[:depth]):
+        if _flow_of(call.code).may_swallow(call.position, has_builtin_open="open" not in call.global_names):
+            return False
+    return took_last and is_sole_reader(running.stack, running.generators)
 
 
 def _call_in(frame: FrameType) -> Call:
-    return Call(id(frame), frame.f_code, frame.f_lasti, "open" not in frame.f_globals)
+    return Call(id(frame), frame.f_code, frame.f_lasti, frame.f_globals)
 
 
 def callers(frame: FrameType | None) -> Iterator[FrameType]:
@@ -128,13 +144,15 @@ def callers(frame: FrameType | None) -> Iterator[FrameType]:
 def loops_of(frames: Iterator[FrameType]) -> list[RunningLoop]:
     """Returns the loop of the first frame, and those that read it if it is a generator."""
     loops = []
+    generators: list[Call] = []
     for frame in frames:
         if (loop := _loop_at(frame.f_code, frame.f_lasti)) is not None:
             stack = frame, *islice(callers(frame), _CALLERS_NOTED)
-            loops.append(RunningLoop(loop, list(map(_call_in, stack))))
+            loops.append(RunningLoop(loop, list(map(_call_in, stack)), generators.copy()))
         # The event loop closes an async generator later, when its reader's frame no longer shows why.
         if not frame.f_code.co_flags & inspect.CO_GENERATOR:
             break
+        generators.append(_call_in(frame))
     return loops
 
 

@@ -2,6 +2,16 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable
+from typing import Protocol, TypeVar
+
+Item = TypeVar("Item")
+
+
+class WatchedLoop(Protocol):
+    def track(self, take: Callable[[], Item]) -> Callable[[], Item]:
+        """Returns what a blocking iterator calls in place of `take`."""
+
 
 class ReaderWatch:
     """Takes no close for a sign of success, so it need not know who reads, or how their loop has ended."""
@@ -24,7 +34,7 @@ class ReaderWatch:
     def note_failure(self) -> None:
         """Notes that the program has failed on what it has in hand."""
 
-    def watch_loop(self) -> object | None:
+    def watch_loop(self) -> WatchedLoop | None:
         """For `__iter__` and `__aiter__`: returns what the iterator must hold until it is dropped, if any."""
         return None
 

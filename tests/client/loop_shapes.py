@@ -270,6 +270,76 @@ def leaves_the_rest_of_a_generator_to_a_helper_that_fails(consumer):
     fails_quietly(parts)
 
 
+def leaves_an_alias_to_a_helper_that_fails(consumer):
+    parts = parts_of(consumer)
+    alias = parts
+    breaks(parts)
+    fails_quietly(alias)
+
+
+def passed_through(values):
+    for value in values:  # noqa: UP028 - a stage with a loop of its own
+        yield value
+
+
+def leaves_an_inner_generator_to_a_helper_that_fails(consumer):
+    outer = passed_through(inner := parts_of(consumer))
+    breaks(outer)
+    fails_quietly(inner)
+
+
+def registered(values, registry):
+    registry.append(values)
+    return values
+
+
+def leaves_a_registered_generator_to_a_helper_that_fails(consumer):
+    registry = []
+    parts = registered(parts_of(consumer), registry)
+    breaks(parts)
+    fails_quietly(registry[0])
+
+
+def lends_a_generator_to_each_step(consumer):
+    parts = parts_of(consumer)
+    for step in breaks, fails_quietly:
+        step(parts)
+
+
+def stops_with_a_file(consumer):
+    values = values_of(consumer)
+    with open(os.devnull):
+        for _ in values:
+            raise StopIteration
+
+
+def lets_a_builtin_swallow_an_error(consumer):
+    list(map(stops_with_a_file, [consumer]))
+
+
+def fails_on_a_second_record_beside_a_kept_generator(consumer):
+    def take_and_fail():
+        with suppress(KeyError):
+            work(fails=next(consumer))
+
+    values = values_of(consumer)
+    breaks(values)
+    take_and_fail()
+
+
+class Export:
+    def values(self, consumer):
+        yield from consumer
+
+    def breaks_out_of_a_kept_pipeline(self, consumer):
+        values = self.values(consumer)
+        rows = passed_through(values=values)
+        with open(os.devnull):
+            for _ in enumerate(islice(rows, 5), start=1):
+                break
+        work()
+
+
 def breaks_out_of_a_kept_generator_for_each_file(consumer):
     parts = parts_of(consumer)
     for path in os.devnull, os.devnull:

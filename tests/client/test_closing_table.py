@@ -41,6 +41,7 @@ ROWS = {
         shapes.breaks_out_of_a_kept_generator_past_handlers_that_raise,
         shapes.breaks_out_of_a_kept_generator_for_each_file,
         shapes.lends_a_kept_generator,
+        shapes.Export().breaks_out_of_a_kept_pipeline,
         shapes.waits_for_a_record,
         shapes.breaks_after_an_inner_async_loop,
         shapes.returns_from_async_with,
@@ -67,6 +68,11 @@ ROWS = {
         shapes.lends_a_generator_again_to_a_helper_that_fails,
         shapes.leaves_the_rest_of_a_generator_to_a_helper_that_fails,
         shapes.drops_a_failed_generator_in_its_next_step,
+        shapes.leaves_an_alias_to_a_helper_that_fails,
+        shapes.leaves_an_inner_generator_to_a_helper_that_fails,
+        shapes.leaves_a_registered_generator_to_a_helper_that_fails,
+        shapes.lends_a_generator_to_each_step,
+        shapes.lets_a_builtin_swallow_an_error,
         shapes.swallows_a_time_out,
     ],
     "after `break` or `return` in an `except` block of that loop": [
@@ -145,6 +151,12 @@ def test_break_that_looks_like_a_failure_warns_until_the_remedy_is_applied(order
         shapes.breaks_out_of_a_kept_generator_in_an_unknown_block(consumer, commits)
     assert orders.committed() == (2 if commits else 1)
     assert caplog.text.count("call commit()") == (0 if commits else 1)
+
+
+def test_clean_loop_does_not_commit_a_record_that_another_reader_took(orders):
+    with orders.consumer() as consumer:
+        shapes.fails_on_a_second_record_beside_a_kept_generator(consumer)
+    assert orders.committed() == OFFSETS["comes again"]
 
 
 def test_close_at_exit_leaves_the_record_in_hand(orders):
