@@ -225,6 +225,7 @@ class RoleHandler(Handler):
     def __init__(self, site: ApplySite) -> None:
         super().__init__(site)
         self._sources: dict[str, str] = {}
+        self._changed: set[str] = set()
 
     def wanted(self, entry: RoleFileEntry, folder: Path) -> Iterator[DeclaredResource]:
         realm, members = self.site.realm, entry.given("description")
@@ -306,7 +307,18 @@ class RoleHandler(Handler):
         elif change.before is None:
             rest.create_role(site.api, body={"name": name, **change.after}, realm=realm)
         else:
+            if name in self._changed:
+                self._renew_etag(name, change.before)
             rest.put_role(site.api.if_match(self.etags.get(name)), name, body=change.after, realm=realm)
+            self._changed.add(name)
+
+    def _renew_etag(self, name: str, written: Members) -> None:
+        """For a role's second step. If somebody else has changed it since the first, the stale ETag stays."""
+        etags: dict[str, str] = {}
+        for each in list(rest.list_roles(self.site.api, realm=self.site.realm, etags=etags)):
+            stored = {"description": each["description"], "permissions": each["permissions"]}
+            if each["name"] == name and stored == written and name in etags:
+                self.etags[name] = etags[name]
 
 
 def _append_note(change: PlannedChange, opening: str, lines: Sequence[str]) -> None:

@@ -65,14 +65,30 @@ class AccessChanges:
         return self._may_change(change, exposure, gives=True)
 
     def may_take_own_role(self, change: PlannedChange) -> bool:
-        """Whether the caller may lose a role, or its right on the cluster, which the other changes need."""
+        """Whether the caller may lose a role's right on the cluster, which the other changes need."""
         role, _, member = change.key.name.partition(" ")
         if change.key.kind == "role":
             lost = _grants(change.before) - _grants(change.after)
             is_needed = any(each.pattern.resource_type is ResourceType.CLUSTER for each in lost)
             return is_needed and role in self._own["roles"]
         is_own_group = member in (f"Group:{group}" for group in self._own["groups"])
-        return change.key.kind == "member" and change.wanted is None and is_own_group
+        is_left = change.key.kind == "member" and change.wanted is None and is_own_group
+        return is_left and self._may_act_on_cluster(role)
+
+    def may_end_denial(self, change: PlannedChange) -> bool:
+        """Whether a user who is between the old and the new groups may get what both keep from it."""
+        if change.key.kind != "user" or "groups" not in change.differing:
+            return False
+        return change.needs == "denials" or bool(self._site.tenant or self._policies)
+
+    def _may_act_on_cluster(self, role: str) -> bool:
+        site = self._site
+        grants = _grants(dict(rest.get_role(site.api, role, realm=site.realm)))
+        if any(each.pattern.resource_type is ResourceType.CLUSTER for each in grants):
+            return True
+        if any((acl.resource_type, acl.principal) == ("cluster", f"Role:{role}") for acl in self._acls):
+            return True
+        return not site.tenant and any(f'"{role}"' in each["text"] for each in self._policies)
 
     def _may_change(self, change: PlannedChange, exposure: Exposure, *, gives: bool) -> bool:
         if not exposure.topics:
@@ -118,25 +134,25 @@ class AccessChanges:
         """Whether a Deny ACL or a policy may keep one of these roles or groups from what is exposed."""
         if self._site.tenant:  # The operator's policies apply there too, and a tenant cannot read them.
             return True
-        denied = [acl.principal for acl in self._denials if exposure.concerns_acl(acl)]
+        denied = [
+            acl.principal for acl in self._acls if acl.permission == "deny" and exposure.concerns_acl(acl)
+        ]
         for principal in principals:
             kind, _, name = principal.partition(":")
             in_policy = f'{kind}::"' if name == "*" else f'"{name}"'
             if any(_overlap(principal, each) for each in denied):
                 return True
-            if any(in_policy in text for text in self._forbidding_policies):
+            if any(in_policy in each["text"] for each in self._policies if each["effect"] == "forbid"):
                 return True
         return False
 
     @cached_property
-    def _denials(self) -> list[security.Rule]:
-        stored = security.list_rules(self._site.session.connection, [{}])
-        return [acl for acl in (*stored, *self._new_acls) if acl.permission == "deny"]
+    def _acls(self) -> list[security.Rule]:
+        return [*security.list_rules(self._site.session.connection, [{}]), *self._new_acls]
 
     @cached_property
-    def _forbidding_policies(self) -> list[str]:
-        policies = rest.list_policies(self._site.api)
-        return [each["text"] for each in policies if each["effect"] == "forbid"]
+    def _policies(self) -> list[Members]:
+        return [dict(each) for each in rest.list_policies(self._site.api)]
 
     @cached_property
     def is_open_without_acls(self) -> bool:

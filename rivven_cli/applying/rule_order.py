@@ -10,11 +10,11 @@ both the old and the new state keep from it, the rules change:
 | hide less, or in another way    | registers a schema, which they may rest on  | after that       |
 | hide less                       | deletes the topic, or takes access away     | after that       |
 
-If the rules hide both more and less, what must precede them moves to the front. If a change of access
-would have to be on both sides, the old and the new masks are in force together while it is made. Only there:
-it takes a second revision, and not all masks can be combined. Then the run is refused. So is one that changes
-the keys of a compacted topic in two ways, because the broker's dry runs judge each change against the present
-state only.
+If the rules hide both more and less, what must precede them moves to the front. If a schema or a change of
+access would have to be on both sides, the old and the new masks are in force together while it is made. Only
+there: it takes a second revision. If the masks cannot be combined, a user or role changes in two steps, and
+for anything else the run is refused. So is one that changes the keys of a compacted topic in two ways,
+because the broker's dry runs judge each change against the present state only.
 """
 
 from __future__ import annotations
@@ -30,6 +30,7 @@ from rivven.rules.rule import DataRule, MaskField, Validate
 from rivven.rules.weakened_masks import lifted_masks
 from rivven_cli.applying.access import rule_of
 from rivven_cli.applying.access_changes import AccessChanges, Exposure
+from rivven_cli.applying.interim_access import split_access
 from rivven_cli.applying.interim_masks import split_changes
 from rivven_cli.applying.mask_omissions import where_there_is_a_registry
 from rivven_cli.applying.resources import ApplySite, PlannedChange, ResourceKey
@@ -66,7 +67,7 @@ class RuleOrder:
         self._refuse_two_changes_of_keys()
         if not self._rules:
             return self._others
-        early_schemas = self._list_early_schemas()
+        early_schemas, middle_schemas = self._place_schemas()
         precedes_schemas = any(each not in early_schemas for each in self._schemas)
         going = [each for each in self._topic_changes() if each.wanted is None]
         going = [each for each in going if _list_lifted(self._before, self._after, [each.key.name])]
@@ -82,10 +83,23 @@ class RuleOrder:
             return self._place_late(last)
         containers = [each for each in self._others if each.wanted and each.key.kind in _CONTAINERS]
         restrictions = self._list_restrictions(access, shown, last)
-        interim, final = self._plan_revisions(restrictions, access, shown, hidden)
-        first = [*containers, *early_schemas, *going, *interim, *restrictions]
-        keys = {each.key for each in first}
-        return [*first, *final, *(each for each in self._others if each.key not in keys)]
+        giving = [each for each in restrictions if access.may_give(each, hidden)]
+        revisions = self._two_revisions if giving or middle_schemas else None
+        interim, final = revisions or ([], self._rules)
+        later = {each.key: each for each in self._others}
+        for each in (*containers, *early_schemas, *going, *middle_schemas, *restrictions):
+            del later[each.key]
+        second_steps = {}
+        for change in () if revisions else giving:
+            at = restrictions.index(change)
+            restrictions[at], second_steps[change.key] = _split_or_refuse(change, access, shown, hidden)
+        if own := next(filter(access.may_take_own_role, restrictions), None):
+            raise _refusal(own, shown, "must precede them, but may take your own right to change them")
+        # The caller may need a role for the other changes. A user waits for what restricts its new groups.
+        roles = [each for key, each in second_steps.items() if key.kind == "role"]
+        later |= {key: each for key, each in second_steps.items() if key.kind == "user"}
+        first = [*containers, *early_schemas, *going, *interim, *middle_schemas, *restrictions]
+        return [*first, *final, *roles, *(later[each.key] for each in self._others if each.key in later)]
 
     def _list_restrictions(
         self, access: AccessChanges, shown: Exposure, last: Collection[ResourceKey]
@@ -108,26 +122,12 @@ class RuleOrder:
 
         return [each for each in others if each.key in taking or is_needed(each)]
 
-    def _plan_revisions(
-        self, restrictions: Sequence[PlannedChange], access: AccessChanges, shown: Exposure, hidden: Exposure
-    ) -> tuple[list[PlannedChange], list[PlannedChange]]:
-        """Returns the changes of rules that precede the restrictions, and those that follow them."""
-        giving = [each for each in restrictions if access.may_give(each, hidden)]
-        can_overlap = not any(map(self._replaces_rule_on_write, self._patterns))
-        split = split_changes(self._rules) if giving and can_overlap else None
-        for change in restrictions:
-            named = f"{change.key.kind} {change.key.name}" if change.key.kind != "acl" else "an ACL"
-            if split is None and change in giving:
-                why = f"may both give access to {hidden.topics[0]} and take it from {shown.topics[0]}"
-            elif access.may_take_own_role(change):
-                why = "must precede them, but may take your own right to change them"
-            else:
-                continue
-            raise ValueError(
-                f"the rules hide more of some data and less of {shown.topics[0]}, and the change of {named}"
-                f" {why}; take access away first, in a run that leaves the rules as they are"
-            )
-        return split or ([], self._rules)
+    @cached_property
+    def _two_revisions(self) -> tuple[list[PlannedChange], list[PlannedChange]] | None:
+        """The changes that put the old and the new masks in force together, and those that end the old."""
+        if any(map(self._replaces_rule_on_write, self._patterns)):
+            return None
+        return split_changes(self._rules)
 
     def _replaces_rule_on_write(self, topic: str) -> bool:
         """Together, the two rules could store records in a form that neither gives them."""
@@ -157,10 +157,10 @@ class RuleOrder:
 
     # -- schemas ---------------------------------------------------------------------------------------------
 
-    def _list_early_schemas(self) -> list[PlannedChange]:
-        """Returns the changes of subjects that precede the rules.
+    def _place_schemas(self) -> tuple[list[PlannedChange], list[PlannedChange]]:
+        """Returns the changes of subjects that precede the rules, and those between their two revisions.
 
-        Unless one must wait for them, all do, so that the broker compares the new masks with them.
+        Unless one must wait for the rules, all precede them, and the broker compares the masks with them.
         """
         waiting, needed = dict[str, str](), dict[str, str]()
         for change in self._schemas:
@@ -172,17 +172,19 @@ class RuleOrder:
                     needed.setdefault(change.key.name, topic)
         changes = [each for each in self._others if each.wanted and each.key.kind == "schema"]
         if not waiting:
-            return changes
+            return changes, []
         early = set[str]()
         for subject, topic in needed.items():
             early |= self._subjects.list_prerequisites(subject) | {subject}
             if both := sorted(early & waiting.keys()):
+                if self._two_revisions:
+                    return [], changes
                 raise ValueError(
                     f"the old masks of {waiting[both[0]]} may miss a new field of {both[0]}, and the new"
                     f" masks of {topic} may need the new version of {subject}, so in any order a"
                     " record could stay clear; first apply masks that select both the old and the new fields"
                 )
-        return [each for each in changes if each.key.name in early]
+        return [each for each in changes if each.key.name in early], []
 
     def _may_select_more_with(self, change: PlannedChange, masks: Sequence[DataRule]) -> bool:
         """Whether a new version may make these masks select a field in records of the earlier versions."""
@@ -247,6 +249,27 @@ class RuleOrder:
                 return False
         partitions = topics.describe_partitions(connection, topic)
         return any(each.earliest < each.latest or each.latest < 0 for each in partitions)
+
+
+def _split_or_refuse(
+    change: PlannedChange, access: AccessChanges, shown: Exposure, hidden: Exposure
+) -> tuple[PlannedChange, PlannedChange]:
+    """Returns the step of a change that precedes the rules, and the one that follows them."""
+    if steps := split_access(change):
+        first, second = steps
+        opens_early = access.may_give(first, hidden) or access.may_end_denial(first)
+        if not opens_early and not access.may_take(second, shown):
+            return steps
+    why = f"may both give access to {hidden.topics[0]} and take it from {shown.topics[0]}"
+    raise _refusal(change, shown, why)
+
+
+def _refusal(change: PlannedChange, shown: Exposure, why: str) -> ValueError:
+    named = f"{change.key.kind} {change.key.name}" if change.key.kind != "acl" else "an ACL"
+    return ValueError(
+        f"the rules hide more of some data and less of {shown.topics[0]}, and the change of {named}"
+        f" {why}; take access away first, in a run that leaves the rules as they are"
+    )
 
 
 def _list_lifted(old: TopicCover, new: TopicCover, topics: Iterable[str]) -> list[tuple[str, str]]:

@@ -67,7 +67,7 @@ def apply_entries(
 ) -> None:
     """Plans the changes that the entries need, shows them, and makes them unless this is a dry run."""
     plan = ApplyPlan(ApplySite(session), entries, name, prune=prune, take_over=take_over)
-    actions = {change.key: change.action for change in plan.changes}  # A rule may change twice.
+    actions = {change.key: change.action for change in plan.changes}  # Some change twice.
     runner, counts = ApplyRunner(plan), Counter(actions.values())
     unchanged = len(plan.wanted) - counts["create"] - counts["change"]
     _name_places(session, plan)

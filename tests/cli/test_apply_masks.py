@@ -150,10 +150,30 @@ def test_mask_precedes_a_new_field_and_follows_the_tag_that_it_needs(rivven, top
 
     first = file(["email"], fields=["email"]) | {"topics": [{"name": topic}]}
     assert steps(rivven, first) == ["create schema", "create rule", "create topic"]
-    assert subject in refusal(rivven, file([TAGGED, PHONE], tags=["PII"], fields=["phone"]))
+    assert subject in refusal(rivven, file([TAGGED, PHONE], tags=["PII"], fields=["phone"], key="clear"))
     assert steps(rivven, file([TAGGED], tags=["PII"])) == ["change schema", "change rule"]
     wider = file([TAGGED, PHONE], tags=["PII"], fields=["phone"])
     assert steps(rivven, wider) == ["change rule", "change schema"]
+
+
+@pytest.mark.parametrize("when", ["read", "write"])
+@pytest.mark.usefixtures("removes_its_rules")
+def test_schema_with_a_new_field_and_a_needed_tag_is_registered_under_both_masks(rivven, topic, when):
+    def file(declared, **selected):
+        rule = mask(topic, topic, when=when, **selected)
+        return {
+            "topics": [{"name": topic}],
+            "schemas": [schema(f"{topic}-value", *declared)],
+            "rules": [rule],
+        }
+
+    apply(rivven, file(["email"], fields=["email"]))
+    wanted = file([TAGGED, PHONE], tags=["PII"], fields=["phone"])
+    changes = json.loads(apply(rivven, wanted, "-o json").out)["changes"]
+    assert [each["kind"] for each in changes] == ["rule", "schema", "rule"]
+    interim = {name: each["after"] for name, each in changes[0]["fields"].items()}
+    assert interim == {"config.fields": ["phone", "email"], "config.tags": ["PII"]}
+    assert steps(rivven, wanted) == []
 
 
 def test_first_mask_of_a_topic_does_not_refuse_the_key_schema_that_comes_with_it(rivven, topic):
@@ -230,16 +250,54 @@ def test_masks_on_write_are_not_combined_if_a_field_would_lose_its_pattern(rivve
     Path("password").write_text("A-long-passw0rd-for-tests")
     Path("password").chmod(0o600)
     apply(rivven, file("web", fields=["card"], mask_patterns={"card": "{last4}"}))
-    assert "take access away first" in refusal(rivven, file("mobile", fields=["email"]))
+    Path("password").write_text("Another-passw0rd-for-tests")
+    moved = file("mobile", fields=["email"])
+    first, rule, second = json.loads(apply(rivven, moved, "-o json").out)["changes"]
+    assert first["fields"]["groups"]["after"] == [] and "password" in first["fields"]
+    assert rule["kind"] == "rule"
+    assert second["fields"] == {"groups": {"before": [], "after": ["mobile"]}}
+    assert steps(rivven, moved) == []
 
 
-@pytest.mark.parametrize("renames", [False, True])
 @pytest.mark.usefixtures("removes_its_rules")
-def test_reader_who_moves_with_a_mask_sees_neither_topic_clear(broker, rivven, topic, monkeypatch, renames):
+def test_user_is_never_left_between_two_groups_that_are_denied(rivven, topic):
+    def file(group):
+        rule = mask(topic, group, fields=[group])
+        return {"users": [{"name": topic, "groups": [group]}], "rules": [rule]}
+
+    old, new = f"{topic}a", f"{topic}b"
+    denial = {"resource": f"topic:{topic}", "actions": ["READ"], "permission": "deny"}
+    apply(rivven, file(old) | {"acls": [denial | {"principal": f"group:{each}"} for each in (old, new)]})
+    assert "take access away first" in refusal(rivven, file(new))
+
+
+@pytest.mark.usefixtures("removes_its_rules")
+def test_callers_group_may_leave_a_role_unless_that_has_rights_on_the_cluster(broker, rivven, topic):
+    def file(field, *joined):
+        roles = [
+            {"name": name, "permissions": [right], "members": [f"group:{topic}"] if name in joined else []}
+            for name, right in ((readers, f"topic:{topic}:consume"), (admins, "cluster:ALTER"))
+        ]
+        rule = mask(topic, topic, fields=[field])
+        return {"roles": roles, "rules": [rule], "topics": [{"name": topic + field}]}
+
+    readers, admins, own = f"{topic}r", f"{topic}a", f"--name {topic} --prune"
+    account = user_with(broker, {"*": ["*"]})
+    apply(rivven, {"users": [{"name": account.user, "groups": [topic]}]})
+    caller = replace(rivven, account=account)
+    apply(caller, file("emial", readers, admins), own)
+    assert "your own right" in refusal(caller, file("email", readers), own)
+    assert steps(caller, file("email", admins), own)[:2] == ["delete member", "change rule"]
+
+
+@pytest.mark.parametrize("how", ["same", "renamed", "other fields"])
+@pytest.mark.usefixtures("removes_its_rules")
+def test_reader_who_moves_with_a_mask_sees_neither_topic_clear(broker, rivven, topic, monkeypatch, how):
     def file(covered):
+        fields = ["email", covered] if how == "other fields" else ["email"]
         return {
             "topics": [{"name": topic}, {"name": other}],
-            "rules": [mask(covered if renames else topic, covered, when="read", fields=["email"])],
+            "rules": [mask(covered if how == "renamed" else topic, covered, when="read", fields=fields)],
             "roles": [{"name": eve.user, "permissions": [f"topic:{covered}:consume"]}],
         }
 
@@ -257,18 +315,36 @@ def test_reader_who_moves_with_a_mask_sees_neither_topic_clear(broker, rivven, t
 
         monkeypatch.setattr(ApplyRunner, "_apply_changes", make_and_read)
         apply(rivven, file(other), own)
-    assert ["****" in each and EMAIL not in each for each in seen] == [True] * 3
+    assert EMAIL not in "".join(seen)
+    keeps_reading = how != "other fields"
+    assert ["****" in each for each in seen] == [keeps_reading, keeps_reading, True]
     assert steps(rivven, file(other), own) == []
 
 
-def test_role_is_refused_only_if_it_needs_both_masks_and_they_cannot_be_combined(rivven, topic):
-    def file(name, covered, *permissions, field="email"):
-        rule = mask(name, covered, when="read", fields=[field])
+@pytest.mark.usefixtures("removes_its_rules")
+def test_second_step_of_a_role_does_not_overwrite_a_concurrent_change(broker, rivven, topic, monkeypatch):
+    def file(covered):
+        role = {"name": topic, "permissions": [f"topic:{covered}:consume"]}
+        return {"rules": [mask(topic, covered, fields=[covered])], "roles": [role]}
+
+    def make_before_a_colleague(runner, changes):
+        make(runner, changes)
+        api_of(broker).put(f"/v1/roles/{topic}", {"description": "closed", "permissions": []})
+
+    apply(rivven, file(topic))
+    make = ApplyRunner._apply_changes
+    monkeypatch.setattr(ApplyRunner, "_apply_changes", make_before_a_colleague)
+    assert "2 of 3 changes" in apply(rivven, file(f"{topic}a"), code=Exit.EXISTS).err
+    assert api_of(broker).get(f"/v1/roles/{topic}")["permissions"] == []
+
+
+def test_role_follows_a_renamed_mask_in_one_step(rivven, topic):
+    def file(name, covered, *permissions):
+        rule = mask(name, covered, when="read", fields=["email"])
         return {"rules": [rule], "roles": [{"name": topic, "permissions": list(permissions)}]}
 
     own, new = f"--name {topic} --prune", f"{topic}a"
     apply(rivven, file(topic, topic, f"topic:{topic}:consume", f"rule:{topic}:unmask"), own)
-    assert f"role {topic}" in refusal(rivven, file(topic, new, f"topic:{new}:consume", field="phone"), own)
     renamed = file(new, topic, f"topic:{topic}:consume", f"rule:{new}:unmask")
     assert steps(rivven, renamed, own) == ["create rule", "delete rule", "change role"]
 
