@@ -75,10 +75,12 @@ class Archive:
             try:
                 got = await self.store.bucket.get(key, 0, MANIFEST_BYTES_MAX)
             except Missing:
+                self._check_open()
                 if self.head.counter:
                     raise Missing("the head object of the partition's manifest has vanished") from None
                 self._check(None)
                 return False
+            self._check_open()
             head = decode_head(self.folder, await self.keys.verify(got.data))
             if head.counter < self.head.counter:
                 raise Altered("the head object of the manifest was replaced by an earlier version")
@@ -86,6 +88,11 @@ class Archive:
         self.head = head
         self._etag = got.etag
         return True
+
+    def _check_open(self) -> None:
+        """A hook in which a writer raises if its leadership has ended. Its topic may have been deleted with
+        its keys and objects during the read. That would look like damage, and nothing would clear the fault.
+        """
 
     def _check(self, found: ManifestHead | None) -> None:
         """A hook that validates the manifest's head after loading. Writers override it to reject a manifest

@@ -487,3 +487,23 @@ def test_restore_cannot_shorten_what_was_uploaded_again_after_compaction(t, is_r
     t.upload()
     assert end_without(t.pieces()[-1:]) == rewritten_end < t.remote.end
     assert end_without(t.pieces()[-2:]) == t.remote.end
+
+
+@pytest.mark.parametrize("is_swept", [False, True])
+def test_head_that_is_read_while_its_topic_is_deleted_leaves_no_fault(t, monkeypatch, is_swept):
+    get = t.bucket.get
+
+    async def verify_without_key(_stored):
+        raise Altered("the manifest is signed with a key that the topic does not have")
+
+    async def get_during_deletion(*arguments):
+        t.remote.close()
+        monkeypatch.setattr(t.keys, "verify", verify_without_key)
+        if is_swept:
+            await t.bucket.delete([HEAD])
+        return await get(*arguments)
+
+    monkeypatch.setattr(t.bucket, "get", get_during_deletion)
+    with pytest.raises(Fenced):
+        t.run(t.remote.load())
+    assert not t.faults
