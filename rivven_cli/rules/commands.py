@@ -179,7 +179,10 @@ def _confirm_mask_removal(
 @output_option
 @pass_session
 def apply(session: CliSession, /, file: BinaryIO, output: str, **options: Any) -> None:
-    """Replace all rules with those of a file, and wait until every live node has them."""
+    """Replace all masking and validation rules with those of a file, on every live node.
+
+    The command waits until those nodes have the new rules.
+    """
     from rivven_client.admin.data_rules import replace_rules
 
     with _rules_in(file) as documents:

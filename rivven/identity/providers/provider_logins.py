@@ -498,7 +498,7 @@ def why_login_is_local(
     is_token = any(each.startswith(OWN_PREFIX) for each in (text, folded))
     is_jwt = text.startswith("eyJ") and text.count(".") == 2
     if is_token or is_jwt or has_token(folded):
-        return "the name or the password is a token"
+        return "the name or the password is a token, and tokens are never sent to a password provider"
     return None
 
 
