@@ -10,6 +10,7 @@ from rivven_cli.commands.config import UNIT_FILE, read_bundled_file
 from rivven_cli.exits import CommandFailed, Exit
 from rivven_cli.output import warn
 from rivven_cli.setup.backup_target import is_plain_path
+from rivven_cli.setup.node_files import CLUSTER_ID_NAME, CONFIG_NAME
 from rivven_cli.setup.service import Service
 
 _DEFAULT_COMMAND = "/opt/rivven/bin/rivven"
@@ -18,8 +19,8 @@ _RETIRED_SETTINGS = f"""
 Documentation=file:///usr/share/doc/rivven/README.md
 ExecReload=/bin/kill -HUP $MAINPID
 ExecStartPre={_DEFAULT_COMMAND} config check /etc/rivven/rivven.yaml
+KillMode=mixed
 ProcSubset=pid
-ProtectProc=invisible
 ProtectSystem=strict
 StateDirectory=rivven
 TimeoutStopSec=45
@@ -50,6 +51,7 @@ def update_unit(service: Service) -> str:
         write_for_service(service.unit, shipped.encode(), public=True)
         result = f"The unit is updated, and applies from the next start. The previous one is in {previous}."
     allow_writes_to(_allowed_folder(service), service)
+    _warn_without_cluster_id_file(service)
     return result
 
 
@@ -87,6 +89,16 @@ def _refuse_to_lose_edits(service: Service, installed: str, shipped: str) -> Non
             f"{service.unit} has your own values for {', '.join(sorted(edited))}, so nothing was changed",
             "copy those lines into a drop-in with `systemctl edit rivven`, and run this again",
             Exit.REFUSED,
+        )
+
+
+def _warn_without_cluster_id_file(service: Service) -> None:
+    """The key is not added, because 0.7.0 would refuse it after a downgrade."""
+    config = service.etc / CONFIG_NAME
+    if config.exists() and not re.search(rb"(?m)^[^#\n]*\bcluster_id_file\b", config.read_bytes()):
+        warn(
+            "warning: if the volumes of its data and keys are both missing, this node may start empty:"
+            f" after the upgrade, set node.cluster_id_file to {service.etc / CLUSTER_ID_NAME}"
         )
 
 

@@ -341,6 +341,14 @@ def test_updated_unit_keeps_its_command_and_names_only_a_read_only_folder(single
         assert (single.root / "rivven.service.d/backup-folder.conf").exists() is is_named
 
 
+def test_update_of_the_unit_warns_until_the_node_has_a_cluster_id_file(single, capsys):
+    update_unit(single)
+    assert "node.cluster_id_file" in capsys.readouterr().err
+    single.edit("  id: 1\n", "  id: 1\n  cluster_id_file: /etc/rivven/cluster-id\n")
+    update_unit(single)
+    assert not capsys.readouterr().err
+
+
 def test_edited_unit_is_updated_only_once_a_drop_in_has_the_edit(single):
     edit = "[Service]\nEnvironment=TOKEN=private\n"
     single.unit.write_text(RELEASED_UNIT.read_text() + edit)
