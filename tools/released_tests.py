@@ -177,7 +177,7 @@ def adapt_imports(source: str, moved: Mapping[str, str]) -> str:
 
     if moved:
         modules = "|".join(map(re.escape, moved))
-        source = re.sub(rf"\b({modules})\b", lambda found: moved[found[0]], source)
+        source = re.sub(rf"({modules})\b", lambda found: moved[found[0]], source)
     return PRIVATE_IMPORT.sub(without_missing, source)
 
 

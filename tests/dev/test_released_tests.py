@@ -74,7 +74,7 @@ def test_released_test_is_selected_if_a_command_of_its_page_has_changed(old, new
             "from rivven_cli.exits import Exit as E",
         ),
         ("from rivven.gone import name", ""),
-        ("patch('rivven.old.LIMIT = rivven.older.LIMIT')", "patch('rivven.new.LIMIT = rivven.older.LIMIT')"),
+        (r"'x\nrivven.old.LIMIT = rivven.older.LIMIT'", r"'x\nrivven.new.LIMIT = rivven.older.LIMIT'"),
         ("from rivven_client.sync import Gone", "from rivven_client.sync import Gone"),
     ],
 )
