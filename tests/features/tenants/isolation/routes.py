@@ -198,7 +198,8 @@ def comparable(value):
         if isinstance(used := value.get("used"), dict):
             value = value | {"used": {name: used[name] for name in used if not _MEASURED.search(name)}}
         if value.keys() in ({"records", "cursor"}, {"error_code", "message", "cursor"}):
-            value = value | {"cursor": repr(decode_cursor(value["cursor"])._replace(topic_id=None, run=0))}
+            cursor = decode_cursor(value["cursor"])._replace(topic_id=None, valid_ms=0)
+            value = value | {"cursor": repr(cursor)}
         if value.get("code") == "DISK_KEEPS_UP":  # Only the root gets it, and it times the node's syncs.
             value = value | {"text": None}
         if any(each.startswith(_TOLD_TO_THE_OPERATOR) for each in value.get("left_out") or ()):
