@@ -41,11 +41,11 @@ class RollbackCheck:
 
     async def find_losses(self, cursor: Cursor, topic: Topic) -> tuple[list[str], Cursor]:
         """Returns what is lost of the records before the cursor, and a cursor that skips no new record."""
-        indexes = [index for index in cursor.positions if index < topic.partitions]
+        offsets = {index: each.offset for index, each in cursor.positions.items() if index < topic.partitions}
         if self._s.cluster is None:
-            ends = surviving_ends(self._request.runs, cursor.valid_ms, topic.topic_id, indexes)
+            ends = surviving_ends(self._request.runs, cursor.valid_ms, topic.topic_id, offsets)
         else:
-            ends = await self._ask_nodes(topic, EndsSince(cursor.valid_ms, topic.topic_id, indexes))
+            ends = await self._ask_nodes(topic, EndsSince(cursor.valid_ms, topic.topic_id, offsets))
         positions, lost = dict(cursor.positions), []
         for index, (offset, _) in cursor.positions.items():
             if index >= topic.partitions:
@@ -60,25 +60,28 @@ class RollbackCheck:
         """Returns the lowest end that any node reports of each partition.
 
         The answer's cursor is not checked again. So it raises the 503 problem unless each partition's leader
-        and running replicas have been heard.
+        and running replicas have been heard. A replica that is down is needed too, if no answer decides.
         """
         leaders = Leaders(self._s.kafka_relay, self._request.call, topic, PATIENCE_S)
         while True:
             replies = await self._s.questions.ask_all(question)
             lowest: dict[int, int] = {}
-            for ends in replies.answers.values():
-                if ends is None:
+            undecided = {index for index, offset in question.offsets.items() if offset}
+            for answer in replies.answers.values():
+                if answer is None:
                     return {}
-                for index, end in ends.items():
+                undecided -= answer.decided
+                for index, end in answer.ends.items():
                     lowest[index] = min(end, lowest.get(index, end))
             heard = {*replies.answers, *replies.absent("too_old")}
             silent = set(replies.absent("timed_out", "failed"))
             rows = leaders.require_topic().rows
             unknown = [
                 index
-                for index in question.indexes
+                for index in question.offsets
                 if rows[index].leader not in heard or silent.intersection(rows[index].replicas)
             ]
+            unknown += [index for index in sorted(undecided) if not heard.issuperset(rows[index].replicas)]
             if not unknown:
                 return lowest
             if not await leaders.pause():

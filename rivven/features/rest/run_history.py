@@ -12,7 +12,7 @@ from collections.abc import Iterable, Mapping, Sequence
 from typing import NamedTuple
 from uuid import UUID
 
-from msgspec import DecodeError, Raw, msgpack
+from msgspec import DecodeError, Raw, Struct, msgpack
 
 from rivven.cluster.metadata.topic_state import Topic
 from rivven.cluster.partition import Partition
@@ -26,7 +26,7 @@ RUNS_KEPT = 32
 """Starts without a write between them count as one, so a crash loop displaces nothing."""
 
 _Ends = dict[int, int | None]
-"""The log end of each partition of a topic. It is known only of an online, in-sync replica."""
+"""The log end of each partition of a topic. It is None if the node lists no replica of it."""
 
 _log = logging.getLogger("rivven.http")
 
@@ -35,36 +35,56 @@ class Run(NamedTuple):
     started_ms: int
     ends: Raw
     """`_Ends` by topic id. They stay encoded, because only a reader's first request of a run needs them."""
+    lagging_ends: Raw
+    """Those of replicas that were not in sync. They show that records have survived, but never a loss."""
 
 
-class EndsSince(Question[dict[int, int] | None], tag="ends-since"):
-    """Asks for a node's `surviving_ends`. The answer is None if it has not started since that time."""
+class NodeEnds(Struct):
+    ends: dict[int, int]
+    """The node's `surviving_ends`."""
+    decided: set[int]
+    """The partitions for which its first later start shows whether the cursor's records have survived."""
+
+
+class EndsSince(Question[NodeEnds | None], tag="ends-since"):
+    """Asks what a node's starts say of a cursor. The answer is None if it has not started since that time."""
 
     known_from = "0.9.0"
     seconds = 3.0
 
     valid_ms: int
     topic_id: UUID
-    indexes: list[int]
+    offsets: dict[int, int]
 
-    def answer(self, runs: Sequence[Run]) -> dict[int, int] | None:
-        if runs[-1].started_ms <= self.valid_ms:
+    def answer(self, runs: Sequence[Run]) -> NodeEnds | None:
+        first = next((run for run in runs if run.started_ms > self.valid_ms), None)
+        if first is None:
             return None
-        return surviving_ends(runs, self.valid_ms, self.topic_id, self.indexes)
+        decided = set(_known_ends(first.ends, self.topic_id, self.offsets))
+        lagging = _known_ends(first.lagging_ends, self.topic_id, self.offsets)
+        decided.update(index for index, end in lagging.items() if end >= self.offsets[index])
+        return NodeEnds(surviving_ends(runs, self.valid_ms, self.topic_id, self.offsets), decided)
 
 
-def encode_ends(partitions: Iterable[Partition], topics: Mapping[UUID, Topic], node_id: int) -> Raw:
-    ends: dict[bytes, _Ends] = {}
+def begin_run(
+    now_ms: int, partitions: Iterable[Partition], topics: Mapping[UUID, Topic], node_id: int
+) -> Run:
+    in_sync: dict[bytes, _Ends] = {}
+    lagging: dict[bytes, _Ends] = {}
     for partition in partitions:
         topic = topics.get(partition.topic_id)
         if topic is None or not partition.online:
             continue
-        if topic.rows and node_id not in topic.rows[partition.index].synced:
-            continue
+        is_in_sync = not topic.rows or node_id in topic.rows[partition.index].synced
+        ends = in_sync if is_in_sync else lagging
         key = partition.topic_id.bytes
         if key not in ends:
             ends[key] = dict.fromkeys(range(topic.partitions))
         ends[key][partition.index] = partition.log.log_end_offset
+    return Run(now_ms, _encode(in_sync), _encode(lagging))
+
+
+def _encode(ends: dict[bytes, _Ends]) -> Raw:
     return Raw(msgpack.encode(dict(sorted(ends.items()))))
 
 
@@ -73,7 +93,7 @@ def record_run(files: Files, directory: str, run: Run) -> list[Run]:
     path = f"{directory}/{FILE_NAME}"
     # A start that a wrong clock has dated ahead would seem to follow cursors that are newer.
     runs = [each for each in _read_runs(files, path) if each.started_ms < run.started_ms]
-    if runs and runs[-1].ends == run.ends:
+    if runs and (runs[-1].ends, runs[-1].lagging_ends) == (run.ends, run.lagging_ends):
         runs.pop()
     runs = [*runs, run][-RUNS_KEPT:]
     try:
@@ -103,14 +123,17 @@ def surviving_ends(
     found: dict[int, int] = {}
     unknown = set(indexes)
     for run in later:
-        encoded = msgpack.decode(run.ends, type=dict[bytes, Raw]).get(topic_id.bytes)
-        if encoded is None:
-            continue
-        ends = msgpack.decode(encoded, type=_Ends)
-        for index in unknown:
-            if (end := ends.get(index, 0)) is not None:  # A partition that was added later had no records.
-                found[index] = end
+        found |= _known_ends(run.ends, topic_id, unknown)
         unknown -= found.keys()
         if not unknown:
             break
     return found
+
+
+def _known_ends(by_topic: Raw, topic_id: UUID, indexes: Iterable[int]) -> dict[int, int]:
+    encoded = msgpack.decode(by_topic, type=dict[bytes, Raw]).get(topic_id.bytes)
+    if encoded is None:
+        return {}
+    ends = msgpack.decode(encoded, type=_Ends)
+    # A partition that was added later had no records.
+    return {index: end for index in indexes if (end := ends.get(index, 0)) is not None}

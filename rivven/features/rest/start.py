@@ -31,10 +31,9 @@ class RestFeature:
         is_stored = s.config.serves_rest and bool(s.replicas)
         if s.cluster is None and not is_stored:
             return
-        from rivven.features.rest.run_history import EndsSince, Run, encode_ends, record_run
+        from rivven.features.rest.run_history import EndsSince, begin_run, record_run
 
-        ends = encode_ends(s.replicas, s.metadata.image.topics_by_id, s.config.node.id)
-        run = Run(s.clock.now_ms(), ends)
+        run = begin_run(s.clock.now_ms(), s.replicas, s.metadata.image.topics_by_id, s.config.node.id)
         if is_stored:
             self._runs = await asyncio.to_thread(record_run, s.storage.files, str(s.config.data_dir), run)
         else:
@@ -47,10 +46,10 @@ class RestFeature:
         """Builds the ASGI application of one port; call it on a thread."""
         from rivven.features.rest.application import build_rest
         from rivven.features.rest.read_pools import ReadPools
-        from rivven.features.rest.run_history import Run, encode_ends
+        from rivven.features.rest.run_history import begin_run
 
         runs = self._runs
         if not runs:  # A single node has started without partitions.
-            runs = [Run(self._started_ms, encode_ends((), {}, self._s.config.node.id))]
+            runs = [begin_run(self._started_ms, (), {}, self._s.config.node.id)]
         reads = ReadPools(self._waiting_reads, self._read_bytes)
         return build_rest(self._s, dispatch, self._body_bytes, reads, runs, host_names, own_port=own_port)

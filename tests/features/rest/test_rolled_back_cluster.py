@@ -60,7 +60,7 @@ def copy_disks(*nodes):
 
 
 def restore_disks(*nodes):
-    stop(*nodes)
+    stop(*(node for node in nodes if node.running))
     for node in nodes:
         shutil.rmtree(node.data)
         (node.directory / "copy").rename(node.data)
@@ -115,9 +115,39 @@ def test_cursor_skips_nothing_after_all_nodes_are_rolled_back(tmp_path):
             for topic, cursor in lost.items():
                 follow(other, topic, read(node, topic, cursor, 410)["cursor"], ["new"] * 7)
 
-        cluster.wait_whole()
+
+def test_cursor_waits_for_the_only_replica_that_was_in_sync_at_the_restore(tmp_path):
+    with ShippedCluster(tmp_path) as cluster:
+        nodes = list(cluster.nodes.values())
+        topic = cluster.create_topic(replicas=[[2, 1]], retention_ms=-1, min_insync_replicas=1)
+
+        def wait_in_sync(*keys):
+            cluster.until(lambda: sorted(cluster.partitions(topic, 2)[0].isr_nodes) == list(keys))
+
+        post(cluster, topic, "saved", 5)
+        intact = read(cluster[3], topic)["cursor"]
+        wait_in_sync(1, 2)
+        copy_disks(cluster[1])
+        wait_in_sync(2)
+        copy_disks(cluster[2], cluster[3])
+        cluster.start(2, 3)
+        post(cluster, topic, "lost", 5)
+        lost = follow(cluster[3], topic, intact, ["lost"] * 5)
+        restore_disks(*nodes)
+
+        cluster.start(2, 3)
+        post(cluster, topic, "new", 7)
+        cluster.start(1)
+        wait_in_sync(1, 2)
         stop(cluster[2])
-        follow(cluster[1], shared, read(cluster[1], shared, lost[shared], 410)["cursor"], ["new"] * 7)
+        follow(cluster[3], topic, intact, ["new"] * 7)
+        answer = get(cluster[3], topic, lost)
+        assert answer.status == 503, answer.text
+
+        cluster.start(2)
+        cluster.wait_whole()
+        stop(cluster[1])
+        follow(cluster[3], topic, read(cluster[3], topic, lost, 410)["cursor"], ["new"] * 7)
 
 
 def test_cursor_skips_nothing_after_the_only_replica_is_rolled_back(tmp_path):

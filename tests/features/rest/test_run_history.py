@@ -12,8 +12,8 @@ from rivven.features.rest.cursor import decode_cursor, encode_cursor
 from rivven.features.rest.run_history import (
     FILE_NAME,
     EndsSince,
-    Run,
-    encode_ends,
+    NodeEnds,
+    begin_run,
     record_run,
     surviving_ends,
 )
@@ -34,7 +34,7 @@ def start(directory, now_ms, *ends, rows=()):
         for index, end in enumerate(ends)
     ]
     topics = {TOPIC: SimpleNamespace(partitions=len(ends), rows=rows)}
-    return record_run(OsFiles(), str(directory), Run(now_ms, encode_ends(partitions, topics, 1)))
+    return record_run(OsFiles(), str(directory), begin_run(now_ms, partitions, topics, 1))
 
 
 def test_run_is_compared_with_the_first_later_start_that_knows_the_partition(tmp_path):
@@ -60,8 +60,15 @@ def test_history_is_bounded_and_ordered_despite_a_crash_loop_and_a_clock_that_go
 
 def test_node_reports_only_in_sync_replicas_and_only_if_it_has_started_since(tmp_path):
     runs = start(tmp_path, 10, 4, 2, rows=[SimpleNamespace(synced=(1, 2)), SimpleNamespace(synced=(2,))])
-    assert EndsSince(9, TOPIC, [0, 1]).answer(runs) == {0: 4}
-    assert EndsSince(10, TOPIC, [0, 1]).answer(runs) is None
+    assert EndsSince(9, TOPIC, {0: 5, 1: 5}).answer(runs) == NodeEnds({0: 4}, decided={0})
+    assert EndsSince(10, TOPIC, {0: 5, 1: 5}).answer(runs) is None
+
+
+def test_lagging_replica_confirms_only_what_it_had_at_its_first_later_start(tmp_path):
+    for now_ms, end, synced in (10, 2, (2,)), (20, 8, (2,)), (30, 9, (1, 2)):
+        runs = start(tmp_path, now_ms, end, rows=[SimpleNamespace(synced=synced)])
+    assert EndsSince(9, TOPIC, {0: 2}).answer(runs).decided == {0}
+    assert EndsSince(9, TOPIC, {0: 3}).answer(runs).decided == set()
 
 
 def test_damaged_or_unwritable_history_warns_and_stops_no_start(tmp_path, caplog):
