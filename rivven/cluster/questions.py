@@ -177,8 +177,10 @@ class Questions:
 
     def is_unknown_to_a_live_node(self, question: Question[Answer]) -> bool:
         """Whether another node runs a version that cannot answer the question."""
-        others = self._nodes().alive - {self.node_id}
-        return any(self._is_older(node_id, question.known_from) for node_id in others)
+        nodes = self._nodes()
+        # Each answer of a password provider leads here, so each version is parsed only once.
+        by_version = {nodes.by_id[node_id].software: node_id for node_id in nodes.alive - {self.node_id}}
+        return any(self._is_older(node_id, question.known_from) for node_id in by_version.values())
 
     def _is_older(self, node_id: int, version: str) -> bool:
         node = self._nodes().by_id.get(node_id)

@@ -343,7 +343,10 @@ def test_node_without_the_provider_follows_suspensions_and_returns_and_prevents_
         slapd.add_user("zoe")
         Terminal(cluster[1])("role grant admin user:zoe")
         token = token_for(cluster[1], "zoe")
-        cluster.until(lambda: all(status_with(cluster[key], token) == 200 for key in cluster.running))
+        for title, status in ("here", 200), ("away", 401), ("back", 200):
+            slapd.replace(dn_of("zoe"), title=title)
+            for node in cluster.nodes.values():
+                cluster.until(lambda node=node, status=status: status_with(node, token) == status)
         without.stop()
         slapd.replace(dn_of("zoe"), title="away")
         cluster.until(lambda: all(status_with(cluster[key], token) == 401 for key in cluster.running))

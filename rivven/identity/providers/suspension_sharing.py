@@ -26,6 +26,9 @@ class ListSuspensions(Question[list[Departure]], tag="suspensions"):
     known_from = "0.9.0"
     seconds = 2.0
 
+    ask_back: bool = False
+    """Whether the asking node has suspensions, or a provider that can cause some."""
+
 
 class FindEntries(Question[dict[str, Fingerprints]], tag="provider-entries"):
     """Asks which entries have these names now. A node that cannot look users up sees a return only so."""
@@ -42,6 +45,12 @@ class SuspensionSharing:
     def __init__(self, departures: DepartureService, questions: Questions) -> None:
         self._departures = departures
         self._questions = questions
+        self._is_asked_back = asyncio.Event()
+
+    def answer(self, asked: ListSuspensions) -> list[Departure]:
+        if asked.ask_back:
+            self._is_asked_back.set()
+        return self._departures.suspensions()
 
     async def catch_up(self, find_voters: Callable[[], Collection[int]]) -> None:
         """Returns once most voters have answered. A start needs that many to run anyway."""
@@ -57,12 +66,17 @@ class SuspensionSharing:
 
     async def run(self, interval_secs: float) -> None:
         """Goes on asking, because a user can come and go between two of this node's lookups."""
+        if not self._may_suspend():
+            await self._is_asked_back.wait()  # Without a directory, no node polls all the others.
         while True:
             await asyncio.sleep(interval_secs)
             await self._ask(is_starting=False)
 
+    def _may_suspend(self) -> bool:
+        return self._departures.can_look_up or bool(self._departures.suspensions())
+
     async def _ask(self, *, is_starting: bool) -> Replies[list[Departure]]:
-        replies = await self._questions.ask_all(ListSuspensions())
+        replies = await self._questions.ask_all(ListSuspensions(ask_back=self._may_suspend()))
         lists = (each for node, each in replies.answers.items() if node != self._questions.node_id)
         told = list(chain.from_iterable(lists))
         entries = [] if self._departures.can_look_up else await self._find_entries(told)

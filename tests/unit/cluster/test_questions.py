@@ -52,6 +52,15 @@ def causes(replies):
     return {node_id: absence.cause for node_id, absence in replies.missing.items()}
 
 
+def test_question_is_unknown_only_while_an_older_node_runs():
+    wires = Wires()
+    wires.node(2, software="0.6.0", alive=False)
+    wires.node(3, software="0.10.0")
+    assert not wires.own.is_unknown_to_a_live_node(Add(1))
+    wires.node(2, software="0.6.0")
+    assert wires.own.is_unknown_to_a_live_node(Add(1))
+
+
 async def test_each_node_that_has_ever_started_answers_or_is_missing_for_a_cause():
     wires = Wires()
     wires.node(2, software="0.10.0")
