@@ -28,7 +28,7 @@ from typing import TypeVar
 
 from rivven_client.consumer.buffer import RecordBuffer
 from rivven_client.consumer.control_flow import ControlFlow
-from rivven_client.consumer.sole_reader import Call, is_in_builtin, is_sole_reader
+from rivven_client.consumer.sole_reader import Call, is_called_directly, is_sole_reader
 
 Item = TypeVar("Item")
 
@@ -121,7 +121,7 @@ def _is_clean_return(running: RunningLoop, depth: int, *, took_last: bool) -> bo
     """Judges a loop after the first `depth` functions of its stack have returned."""
     if depth == 1 and not _flow_of(running.loop.code).can_catch:
         return True  # This is not proven, but every release commits here, and programs rely on it.
-    if any(map(is_in_builtin, running.stack[1 : depth + 1])):
+    if not all(map(is_called_directly, running.stack[:depth], running.stack[1:])):
         return False  # `map` swallows a StopIteration, and `hasattr` an AttributeError.
     for call in (*running.generators[1:], *running.stack[:depth]):
         if _flow_of(call.code).may_swallow(call.position, has_builtin_open="open" not in call.global_names):

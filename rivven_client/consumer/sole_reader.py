@@ -9,7 +9,7 @@ import builtins
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from functools import lru_cache
-from inspect import getattr_static
+from inspect import CO_COROUTINE, getattr_static
 from itertools import islice
 from types import CodeType, FunctionType, ModuleType
 
@@ -45,13 +45,19 @@ def is_sole_reader(stack: Sequence[Call], generators: Sequence[Call]) -> bool:
     return bool(generators) and _loop_reads_alone(scope, generators)
 
 
-def is_in_builtin(call: Call) -> bool:
-    """Whether a frame is seen to run the next one through a `for` statement, or a callable such as `list`."""
-    origins = _origins_in(call.code)
-    if (result := origins.call_at(call.position)) is None:
-        return origins.is_loop_at(call.position)
-    function = _function_of(result, call)
-    return function is not None and type(function) is not FunctionType
+def is_called_directly(call: Call, caller: Call) -> bool:
+    """Whether `caller` is seen to make the call itself, and not through native code such as `map`."""
+    if call.code.co_flags & CO_COROUTINE:
+        return True  # `await` passes an exception on, and the close asks a task for its own.
+    callee = _origins_in(caller.code).callee_at(caller.position)
+    if callee is None:
+        return False
+    if callee.opname in ("LOAD_GLOBAL", "LOAD_NAME"):
+        return type(caller.global_names.get(callee.argval)) is FunctionType
+    if callee.opname in ("LOAD_ATTR", "LOAD_METHOD"):
+        return bool(callee.argval == call.code.co_name)
+    # Decorators and callbacks call a variable. Reading it would keep all of the frame's values alive.
+    return callee.opname.startswith(("LOAD_FAST", "LOAD_DEREF"))
 
 
 def _loop_reads_alone(scope: _Scope, generators: Sequence[Call]) -> bool:

@@ -45,14 +45,25 @@ class ValueOrigins:
         names = [each.opname for each in self._instructions[index - 1 : index + 1]]
         return self._before(index - 1) if names == ["GET_ITER", "FOR_ITER"] else [None]
 
-    def is_loop_at(self, position: int) -> bool:
-        return self._instructions[self._index_at(position)].opname == "FOR_ITER"
+    def callee_at(self, position: int) -> dis.Instruction | None:
+        """Returns the last instruction before the arguments of the call at this position, if it is one."""
+        index = self._index_at(position)
+        call = self._instructions[index]
+        if call.opname not in (*_CALLS, "CALL_FUNCTION_EX"):
+            return None
+        depth = dis.stack_effect(call.opcode, call.arg)
+        # A call with its arguments replaces two values, the function and `self` or NULL, with one.
+        while depth != -1 or self._instructions[index - 1].opname in _CALL_PREFIXES:
+            branches = [source for source in self._jumps_to(index) if source < index]
+            index = min(branches, default=index - 1)
+            if index < 2:
+                return None
+            step = self._instructions[index]
+            depth += dis.stack_effect(step.opcode, step.arg, jump=bool(branches))
+        return next(each for each in reversed(self._instructions[:index]) if each.opname != "PUSH_NULL")
 
     def call_at(self, position: int) -> Result | None:
-        index = self._index_at(position)
-        if self._instructions[index].opname == "PRECALL":  # Python 3.11 may call a builtin there.
-            index += 1
-        return self._call(index)
+        return self._call(self._index_at(position))
 
     def _index_at(self, position: int) -> int:
         return sum(each.offset <= position for each in self._instructions) - 1

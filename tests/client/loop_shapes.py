@@ -317,6 +317,23 @@ def lets_a_builtin_swallow_an_error(consumer):
     list(map(stops_with_a_file, [consumer]))
 
 
+def lets_a_builtin_method_swallow_an_error(consumer):
+    rows = []
+    rows.extend(map(stops_with_a_file, [consumer]))
+
+
+def lets_unpacking_swallow_an_error(consumer):
+    return [*map(stops_with_a_file, [consumer])]
+
+
+def lets_a_builtin_swallow_an_error_after_a_branch(consumer):
+    list(map(stops_with_a_file, [consumer] if consumer else []))
+
+
+def calls_a_method_that_breaks_after_a_branch(consumer):
+    Export().breaks_out_of_a_kept_pipeline(consumer or None)
+
+
 def fails_on_a_second_record_beside_a_kept_generator(consumer):
     def take_and_fail():
         with suppress(KeyError):

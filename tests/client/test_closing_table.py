@@ -42,6 +42,7 @@ ROWS = {
         shapes.breaks_out_of_a_kept_generator_for_each_file,
         shapes.lends_a_kept_generator,
         shapes.Export().breaks_out_of_a_kept_pipeline,
+        shapes.calls_a_method_that_breaks_after_a_branch,
         shapes.waits_for_a_record,
         shapes.breaks_after_an_inner_async_loop,
         shapes.returns_from_async_with,
@@ -73,6 +74,9 @@ ROWS = {
         shapes.leaves_a_registered_generator_to_a_helper_that_fails,
         shapes.lends_a_generator_to_each_step,
         shapes.lets_a_builtin_swallow_an_error,
+        shapes.lets_a_builtin_method_swallow_an_error,
+        shapes.lets_unpacking_swallow_an_error,
+        shapes.lets_a_builtin_swallow_an_error_after_a_branch,
         shapes.swallows_a_time_out,
     ],
     "after `break` or `return` in an `except` block of that loop": [
