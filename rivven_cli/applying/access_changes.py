@@ -49,15 +49,24 @@ class Exposure:
         )
 
 
+_ALL_TOPICS = Exposure((), [("", "*")])
+
+
 class AccessChanges:
     """Judges the changes other than rules. Raises ClientFailed."""
 
     def __init__(self, site: ApplySite, changes: Sequence[PlannedChange]) -> None:
         self._site = site
         self._new_acls = [rule_of(each.key) for each in changes if each.key.kind == "acl" and each.wanted]
+        self._leaves_denial = any(
+            each.needs == "denials" and each.key.kind in ("user", "role", "member") for each in changes
+        )
 
     def may_take(self, change: PlannedChange, exposure: Exposure) -> bool:
         """Whether somebody may lose access to what is exposed."""
+        if self._leaves_denial and exposure.topics and change.key.kind in ("user", "member"):
+            # Leaving a group or role comes early. So must joining the one that takes over its denials.
+            exposure = _ALL_TOPICS
         return self._may_change(change, exposure, gives=False)
 
     def may_give(self, change: PlannedChange, exposure: Exposure) -> bool:

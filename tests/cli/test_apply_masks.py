@@ -271,6 +271,29 @@ def test_user_is_never_left_between_two_groups_that_are_denied(rivven, topic):
     assert "take access away first" in refusal(rivven, file(new))
 
 
+@pytest.mark.parametrize("joins", ["role", "group"])
+@pytest.mark.usefixtures("removes_its_rules")
+def test_user_leaves_a_denied_role_only_after_it_has_got_its_next_denial(rivven, topic, joins):
+    def file(field, role, group, covered=topic):
+        denial = {"resource": f"topic:{topic}secret", "actions": ["READ"], "permission": "deny"}
+        return {
+            "acls": [denial | {"principal": each} for each in (f"role:{old}", f"{joins}:{new}")],
+            "roles": [
+                {"name": name, "permissions": [], "members": [f"user:{topic}"] if name == role else []}
+                for name in (old, new)
+            ],
+            "users": [{"name": topic, "groups": [group]}],
+            "rules": [mask(topic, covered, fields=[field])],
+        }
+
+    old, new, own = f"{topic}a", f"{topic}b", f"--name {topic} --prune"
+    apply(rivven, file("email", old, old), own)
+    moved, joining = ((new, old), "create member") if joins == "role" else ((None, new), "change user")
+    assert "take access away first" in refusal(rivven, file("phone", *moved, covered=new), own)
+    order = steps(rivven, file("phone", *moved), own)
+    assert order == ["change rule", joining, "delete member", "change rule"]
+
+
 @pytest.mark.usefixtures("removes_its_rules")
 def test_callers_group_may_leave_a_role_unless_that_has_rights_on_the_cluster(broker, rivven, topic):
     def file(field, *joined):
