@@ -10,6 +10,7 @@ from rivven.features.tiered_storage.backup import log_restore
 from rivven.features.tiered_storage.backup import restore as restoring
 from rivven.remote.bucket import NoVerdict
 from rivven.remote.folder.objects import MARKER
+from rivven.remote.store import OWNER_KEY, RemoteStore
 from rivven_cli.exits import Exit
 from rivven_cli.progress import Progress
 from tests.architecture.source import ROOT
@@ -41,6 +42,29 @@ from tests.shipped.tenants import admin_of
 pytestmark = pytest.mark.slow
 
 VALUES = [b"first" * 100, b"second", b"third"]
+
+HOLD_ROUND = """
+import asyncio, pathlib
+from rivven.features.tiered_storage.backup.writer import BackupWriter
+
+upload = BackupWriter.upload
+
+async def hold(name):
+    (held := pathlib.Path(name)).touch()
+    while held.exists():
+        await asyncio.sleep(0.05)
+
+async def upload_in_steps(writer, *, with_metadata, **options):
+    is_held = with_metadata and pathlib.Path("hold").exists()
+    if is_held:
+        pathlib.Path("hold").unlink()
+        await hold("before-snapshot")
+    await upload(writer, with_metadata=with_metadata, **options)
+    if is_held:
+        await hold("before-heartbeat")
+
+BackupWriter.upload = upload_in_steps
+"""
 
 
 class BackedUp:
@@ -333,3 +357,42 @@ def test_older_metadata_with_a_later_date_still_dates_the_copy(site):
     assert site.node.stop() == 0
     snapshot.write_bytes(older)
     assert offline(site.node, "remote", "status").facts["complete_ms"] <= stopped_ms
+
+
+def test_snapshot_with_a_topic_that_no_heartbeat_has_seen_states_no_time(site):
+    node, snapshot = site.node, site.heartbeat.with_name("metadata")
+    node.patch(HOLD_ROUND, after_imports=True)
+    node.restart()
+    wait_for_backup(node)
+    (node.directory / "hold").touch()
+    node.until((node.directory / "before-snapshot").exists, 120)
+    with admin_of(node) as admin:
+        admin.create_topic("brief", partitions=1)
+        (node.directory / "before-snapshot").unlink()
+        node.until((node.directory / "before-heartbeat").exists, 120)
+        older = snapshot.read_bytes()
+        admin.delete_topic("brief")
+    (node.directory / "before-heartbeat").unlink()
+    wait_for_backup(node)
+    assert node.stop() == 0
+    assert offline(node, "remote", "status").facts["complete_ms"]
+    snapshot.write_bytes(older)
+    assert offline(node, "remote", "status").facts["complete_ms"] is None
+
+
+def test_restore_tells_its_own_retried_takeover_from_another_restore(site, monkeypatch):
+    put_if, rivals = RemoteStore.put_if, [{"restore_id": "another"}]
+
+    async def put_second(store, key, content, etag):
+        if key == OWNER_KEY:
+            first = json.dumps(json.loads(content) | rivals.pop()).encode() if rivals else content
+            await put_if(store, key, first, etag)
+        return await put_if(store, key, content, etag)
+
+    site.lose_node()
+    monkeypatch.setattr(RemoteStore, "put_if", put_second)
+    assert "another restore" in site.restore_in_process(Exit.STORAGE).err
+    site.restore_in_process()
+    site.node.start()
+    assert site.values() == VALUES
+    assert wait_for_backup(site.node)["faults"] == []

@@ -18,7 +18,7 @@ from typing import Final, NamedTuple
 from uuid import UUID
 
 from msgspec import json
-from msgspec.structs import replace
+from msgspec.structs import asdict, replace
 
 from rivven.cluster.metadata.bucket_folders import RemoteFolders
 from rivven.cluster.metadata.bucket_key_holders import RemoteKeyState, SavedKek
@@ -43,7 +43,7 @@ from rivven.keys.topic_keyring import TopicKey
 from rivven.remote.bucket import Altered, Bucket, Conflict
 from rivven.remote.manifest import ManifestHead, Piece, topic_folder
 from rivven.remote.manifest_reader import Archive
-from rivven.remote.store import OWNER_KEY, OwnerMark, RemoteStore
+from rivven.remote.store import OWNER_BYTES_MAX, OWNER_KEY, OwnerMark, RemoteStore
 
 GRACE_MS: Final = 5_000
 """A restore watches the heartbeats for two heartbeat periods plus this grace time."""
@@ -220,19 +220,26 @@ class Restoration:
         more. The partitions' end offsets are final from then on.
         """
         self.may_have_fenced = True
-        try:
-            await self._store.put_if(OWNER_KEY, json.encode(owner), etag)
-        except Conflict:
-            self.may_have_fenced = False
-            raise Conflict(
-                f"another restore has taken {self._store.place} meanwhile; run only one restore at a time"
-            ) from None
+        await self._write_owner(owner, etag)
         if self._shortened and not self.histories.has_all_nodes:
             await self._clear_complete_times()
         archives = (archive for found in self._archives.values() for archive in found)
         await run_concurrently(
             archives, lambda archive: archive.raise_generation(owner.generation, self._shortened.get(archive))
         )
+
+    async def _write_owner(self, owner: OwnerMark, etag: str | None) -> None:
+        # Without the id, two restores of one backup would write the same bytes.
+        content = json.encode(asdict(owner) | {"restore_id": self._store.random_bytes(16).hex()})
+        try:
+            await self._store.put_if(OWNER_KEY, content, etag)
+        except Conflict:
+            if (await self._store.bucket.get(OWNER_KEY, 0, OWNER_BYTES_MAX)).data == content:
+                return  # The write was retried after its answer had been lost.
+            self.may_have_fenced = False
+            raise Conflict(
+                f"another restore has taken {self._store.place} meanwhile; run only one restore at a time"
+            ) from None
 
     async def _clear_complete_times(self) -> None:
         """Without a history, a shortened manifest looks whole, and the next restore would believe them."""

@@ -84,6 +84,10 @@ class UploadHistory(Struct):
         """Whether the node has run with the metadata of that serial. If not, it may list deleted topics."""
         return self.complete_ms >= serial or any(each.counter >= serial for each in self.metadata)
 
+    def note_deletion(self, topic_id: UUID, empty_ms: int) -> None:
+        """Makes `record` notice even a topic that it has never seen. It had no records before `empty_ms`."""
+        self.partitions.setdefault((topic_id, 0), PartitionHistory([Version(0, 0, empty_ms)]))
+
     async def record(
         self,
         partitions: Iterable[Partition],

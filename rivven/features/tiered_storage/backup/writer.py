@@ -39,7 +39,7 @@ from rivven.cluster.metadata.identifiers import Identifiers
 from rivven.cluster.metadata.image import ImageReplaced
 from rivven.cluster.metadata.replica_history import TopicHolders
 from rivven.cluster.metadata.service import MetadataService
-from rivven.cluster.metadata.topics import TopicDeleted
+from rivven.cluster.metadata.topics import TopicCreated, TopicDeleted
 from rivven.cluster.peer_interfaces import Membership
 from rivven.cluster.replicas import Replicas
 from rivven.core.time_slices import iterate_with_pauses
@@ -119,6 +119,8 @@ class BackupWriter:
         self._backlog = UploadBacklog()
         self._history: UploadHistory | None = None
         """None until that of the last run has been read."""
+        self._created_after_ms: dict[UUID, int] = {}
+        """For each topic that was created during this run, the history's time at that moment."""
         self._snapshot_serial = 0
         """The serial of the metadata snapshot that this node has last written or found."""
         self._uploaded: tuple[object, object] | None = None
@@ -156,6 +158,17 @@ class BackupWriter:
             self._changes, self._changed_index = self._changes + 1, self._metadata.index
         if any(isinstance(event, TopicDeleted | FolderReleased | ImageReplaced) for event in events):
             self._deletions = self._changes
+        if self._history is not None:
+            self._note_topics(self._history, events)
+
+    def _note_topics(self, history: UploadHistory, events: tuple[Any, ...]) -> None:
+        """A snapshot may list a topic that is created and deleted between two heartbeats."""
+        for event in events:
+            # A replaced image repeats the creation of old topics.
+            if isinstance(event, TopicCreated) and not isinstance(events[0], ImageReplaced):
+                self._created_after_ms[event.topic_id] = history.complete_ms
+            elif isinstance(event, TopicDeleted):
+                history.note_deletion(event.topic_id, self._created_after_ms.pop(event.topic_id, 0))
 
     def _refresh_directory_users(self) -> str:
         """Returns the directory's users. The snapshot has them, so their change counts like a commit."""

@@ -90,3 +90,10 @@ async def test_deleted_topic_limits_the_time_of_a_snapshot_that_lists_it(serial,
     await history.record((), (), serial, 500, lists_deleted_topics=listed)
     heads = {ORDERS: ManifestHead("", counter=4, end=20)}
     assert Histories([history], True).limit_ms(CONTENTS, heads) == wanted
+
+
+async def test_topic_that_was_never_recorded_limits_the_time_to_its_creation():
+    history = UploadHistory(300, [Version(40, 0, 300)])
+    history.note_deletion(ORDERS[0], 300)
+    await history.record((), (), 50, 500, lists_deleted_topics=True)
+    assert Histories([history], True).limit_ms(CONTENTS, {ORDERS: ManifestHead("")}) == 300
