@@ -211,6 +211,7 @@ NIGHTLY_PARTS = {
     "tests/cluster/test_processes.py": 2,
     "tests/cluster/test_unlike_nodes.py": 4,
     "tests/deployment/test_chart_pods.py": 2,
+    "tests/deployment/test_real_host.py": 4,
     "tests/ecosystem/test_flink.py": 3,
     "tests/ecosystem/test_streams.py": 3,
     "tests/features/tenants/test_isolation.py": 7,
@@ -220,6 +221,7 @@ NIGHTLY_PARTS = {
 NIGHTLY_SECONDS = {
     "tests/deployment/test_container_engine.py": 2400,
     "tests/deployment/test_kubelet.py": 2400,
+    "tests/deployment/test_real_host.py": 2400,
 }
 """These run in an emulated machine, so a short soak must not begin them."""
 

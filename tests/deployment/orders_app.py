@@ -1,4 +1,4 @@
-"""An application on librdkafka, for the root sandbox: `orders_app.py CLIENT_FILE NAME`.
+"""An application on librdkafka: `orders_app.py CLIENT_FILE NAME`.
 
 It writes the records NAME-0, NAME-1 and so on to the topic `orders` until SIGTERM. For each that is
 acknowledged, it prints the record and the time.

@@ -1,4 +1,4 @@
-"""A Debian machine under QEMU, for the programs that take over a kernel: a container engine, a kubelet.
+"""A Debian machine under QEMU, for programs that take over a kernel: systemd, a container engine, a kubelet.
 
 It has no network card and shares no folder, so nothing in it can reach this machine or change its cgroups.
 Files get in through the disk, before the start. Commands get in through QEMU's guest agent on a serial port.
@@ -16,7 +16,7 @@ import shutil
 import socket
 import subprocess
 import time
-from contextlib import contextmanager
+from contextlib import ExitStack, contextmanager
 from dataclasses import dataclass
 
 import pytest
@@ -33,7 +33,6 @@ _SYSTEM = (
     "dbus",
     "qemu-guest-agent",
     "iproute2",
-    "containerd",
 )
 _PATIENCE_S = 1800
 
@@ -45,22 +44,26 @@ class Outcome:
     errors: str
 
 
-@contextmanager
-def system_files(directory, *packages):
-    """A folder with Debian 13 and these packages."""
+def require_emulator():
     if os.geteuid():
         pytest.skip("making a machine's disk takes root")
     required("qemu-system-x86_64")
+
+
+@contextmanager
+def system_files(directory, *packages):
+    """A folder with Debian 13, containerd and these packages."""
+    require_emulator()
     with off_overlay(directory, 8 << 10) as disk:  # containerd unpacks images into overlays.
         root = disk / "root"
-        _install_system(root, packages)
+        install_system(root, "trixie", ["containerd", *packages])
         yield root
         shutil.rmtree(root)
 
 
-def _install_system(root, packages):
+def install_system(root, release, packages):
     included = ",".join([*_SYSTEM, *packages])
-    run(required("mmdebstrap"), "--variant=apt", f"--include={included}", *QUICK_AND_SMALL, "trixie", root)
+    run(required("mmdebstrap"), "--variant=apt", f"--include={included}", *QUICK_AND_SMALL, release, root)
     (root / "etc/hostname").write_text("machine\n")
     (root / "etc/hosts").write_text("127.0.0.1 localhost machine\n::1 localhost\n")
     (root / "etc/resolv.conf").write_text("")
@@ -80,12 +83,41 @@ def import_image(root, archive, namespace):
         ctr --namespace {namespace} images import /image.tar
         rm /image.tar
     """
-    run("unshare", "--mount", "--net", "--pid", "--fork", "chroot", root, "sh", "-ec", script)
+    run_in_chroot(root, script)
+
+
+def run_in_chroot(root, script, **options):
+    """Runs a script at this machine's speed, without a network."""
+    run("unshare", "--mount", "--net", "--pid", "--fork", "chroot", root, "sh", "-ec", script, **options)
 
 
 class VirtualMachine:
-    def __init__(self, agent):
-        self._agent = agent
+    def __init__(self, command, serial_log):
+        self.serial_log = serial_log
+        """What programs have written to /dev/ttyS1 since the last boot. It survives a power cut."""
+        self._command = command
+        self._power = ExitStack()
+
+    def boot(self):
+        """Returns once the machine takes commands. Its services may still be starting."""
+        ours, theirs = socket.socketpair()
+        self._power.enter_context(ours).settimeout(_PATIENCE_S)
+        with theirs:
+            command = [*self._command, "-chardev", f"socket,id=agent,fd={theirs.fileno()}"]
+            self._qemu = subprocess.Popen(command, stdin=subprocess.DEVNULL, pass_fds=[theirs.fileno()])
+        self._power.enter_context(self._qemu)
+        self._power.callback(self._qemu.kill)
+        self._agent = self._power.enter_context(ours.makefile("rw"))
+        self.run("true")
+
+    def cut_power(self):
+        """The page cache is lost. The disks keep every write that has reached them."""
+        self._power.close()
+
+    def shut_down(self):
+        self._ask("guest-exec", {"path": "/bin/systemctl", "arg": ["poweroff"]})
+        self._qemu.wait(_PATIENCE_S)
+        self.cut_power()
 
     def _ask(self, command, arguments):
         self._agent.write(json.dumps({"execute": command, "arguments": arguments}) + "\n")
@@ -121,32 +153,35 @@ class VirtualMachine:
 
 
 @contextmanager
-def virtual_machine(directory, root):
-    """Starts a machine whose disk is a copy of `root`. Its console is in `console.log`."""
-    disk = directory / "disk.img"
-    run("mkfs.ext4", "-q", "-F", "-d", root, disk, "24G")
+def virtual_machine(directory, root, volumes=()):
+    """Starts a machine whose disk is a copy of `root`. Its console is in `console.log`.
+
+    `volumes` are the labels of further, empty disks.
+    """
+    disks = [directory / f"{name}.img" for name in ("disk", *volumes)]
+    run("mkfs.ext4", "-q", "-F", "-d", root, disks[0], "24G")
+    for disk in disks[1:]:
+        run("mkfs.ext4", "-q", "-F", "-L", disk.stem, disk, "8G")
+    drives = [f"file={disk},format=raw,if=virtio,cache=unsafe" for disk in disks]
     kernel = shutil.copy(next(root.glob("boot/vmlinuz-*")), directory)
     initrd = shutil.copy(next(root.glob("boot/initrd.img-*")), directory)
-    ours, theirs = socket.socketpair()
     command = [
         *("qemu-system-x86_64", "-nodefaults", "-display", "none", "-no-reboot", "-m", "6G"),
         *("-accel", "tcg", "-cpu", "Nehalem", "-icount", "shift=0,sleep=on"),
         *("-kernel", kernel, "-initrd", initrd),
         # With random addresses, the emulator would translate each program again whenever it starts.
-        *("-append", "root=/dev/vda rw console=ttyS0 panic=-1 mitigations=off norandmaps"),
-        *("-drive", f"file={disk},format=raw,if=virtio,cache=unsafe"),
+        *("-append", "root=/dev/vda rw console=ttyS0 panic=-1 mitigations=off norandmaps cryptomgr.notests"),
+        *(word for drive in drives for word in ("-drive", drive)),
         *("-serial", f"file:{directory / 'console.log'}", "-device", "virtio-rng"),
-        *("-chardev", f"socket,id=agent,fd={theirs.fileno()}", "-device", "virtio-serial"),
+        *("-serial", f"file:{directory / 'serial.log'}", "-device", "virtio-serial"),
         *("-device", "virtserialport,chardev=agent,name=org.qemu.guest_agent.0"),
     ]
-    with ours, subprocess.Popen(command, stdin=subprocess.DEVNULL, pass_fds=[theirs.fileno()]) as qemu:
-        theirs.close()
-        ours.settimeout(_PATIENCE_S)
-        try:
-            with ours.makefile("rw") as agent:
-                machine = VirtualMachine(agent)
-                machine.run("systemctl is-system-running --wait")
-                yield machine
-        finally:
-            qemu.kill()
+    machine = VirtualMachine(command, directory / "serial.log")
+    try:
+        machine.boot()
+        machine.run("systemctl is-system-running --wait || { systemctl --failed; false; }")
+        yield machine
+    finally:
+        machine.cut_power()
+        for disk in disks:
             disk.unlink()
