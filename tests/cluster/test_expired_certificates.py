@@ -34,18 +34,20 @@ def cluster_with_certificates(directory):
 @pytest.mark.slow
 def test_expired_certificate_is_an_error_also_where_its_node_cannot_be_asked(tmp_path):
     def errors():
-        return [each for each in findings_of(cluster[1]) if each.code == "CERTIFICATE_UNUSABLE"]
+        return [each for each in findings_of(cluster[asked]) if each.code == "CERTIFICATE_UNUSABLE"]
 
     cluster, issue = cluster_with_certificates(tmp_path)
     with cluster:
         cluster.wait_whole()
-        issue(3, 10)
+        # A controller that stops may hand over to the expired node, which no starting node can reach.
+        asked, expired = sorted(cluster.nodes.keys() - {cluster.quorum().leader_id})
+        issue(expired, 20)
         [finding] = cluster.until(errors)
-        assert finding.nodes == (3,)
-        cluster[1].restart()  # Its open connections have outlasted the certificate.
+        assert finding.nodes == (expired,)
+        cluster[asked].restart()  # Its open connections have outlasted the certificate.
         [finding] = cluster.until(errors)
-        assert finding.nodes == (3,) and "cannot be asked" in finding.text
-        issue(3, 90 * DAY_S)
+        assert finding.nodes == (expired,) and "cannot be asked" in finding.text
+        issue(expired, 90 * DAY_S)
         cluster.until(lambda: not errors())
 
 
