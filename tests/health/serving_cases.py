@@ -90,7 +90,12 @@ def damaged_log_without_another_replica(stage):
         saved = segment.rename(stage.directory / "saved-segment")
         node.start()
         with cluster.client() as client:
-            client.fetch(topic, 0)  # A log is opened at its first use.
+
+            def fetches_and_finds_damage():
+                client.fetch(topic, 0)  # A log is opened at its first use, once the node leads it again.
+                return node.metric("rivven_partitions_offline")
+
+            node.until(fetches_and_finds_damage)
         [finding] = stage.see(node)
         assert finding.nodes == (1,)
         assert node.stop() == 0
