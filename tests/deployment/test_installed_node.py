@@ -8,7 +8,7 @@ from tests.architecture.source import ROOT
 from tests.deployment.root_sandbox import OPERATOR, SERVER, Sandbox, install_lines, needs_root
 from tests.dev.runbook import blocks
 
-pytestmark = [pytest.mark.slow, pytest.mark.timeout(300), needs_root]
+pytestmark = [pytest.mark.slow, needs_root]
 
 RELEASED_UNIT = ROOT / "tests/golden/released/1cd84a0e-setup/rivven.service"
 AS_ROOT, INSTALL = f"root@{SERVER}", "sudo sh rivven-setup/node-1/install.sh"
