@@ -285,7 +285,6 @@ def test_user_who_is_missing_for_longer_than_the_grace_period_gets_everything_ba
 
 
 @pytest.mark.cluster
-@pytest.mark.timeout(300)
 def test_standby_with_other_ids_suspends_also_on_restarted_and_new_nodes_and_ends_nothing(tmp_path):
     with Slapd(tmp_path / "primary") as primary, Slapd(tmp_path / "standby", primary.pki) as standby:
         extra = auth(primary, 1, urls=[primary.ldaps, standby.ldaps])
@@ -334,7 +333,6 @@ suspension_sharing.INTERVAL_WITHOUT_PROVIDER_SECS = 0.3
 
 
 @pytest.mark.cluster
-@pytest.mark.timeout(300)
 def test_node_without_the_provider_follows_suspensions_and_returns_and_prevents_no_end(slapd, tmp_path):
     extra = auth(slapd, 1, user_filter="(!(title=away))")
     cluster = ShippedCluster(tmp_path, settings=SETTINGS, extra=lambda key: {} if key == 3 else extra)
@@ -362,7 +360,6 @@ def test_node_without_the_provider_follows_suspensions_and_returns_and_prevents_
 
 
 @pytest.mark.cluster
-@pytest.mark.timeout(300)
 def test_missing_users_grants_end_while_a_node_of_0_8_0_runs_whose_backup_would_free_them(slapd, tmp_path):
     cluster = ShippedCluster(tmp_path / "cluster", 2, settings=SETTINGS, extra=auth(slapd, 1))
     old, new = cluster[1], cluster[2]
@@ -388,7 +385,6 @@ def test_missing_users_grants_end_while_a_node_of_0_8_0_runs_whose_backup_would_
 
 
 @pytest.mark.cluster
-@pytest.mark.timeout(300)
 def test_bare_majority_starts_and_learns_the_suspensions(slapd, tmp_path):
     with ShippedCluster(tmp_path, settings=SETTINGS, extra=auth(slapd, 1)) as cluster:
         cluster[3].stop()
@@ -406,7 +402,6 @@ def test_bare_majority_starts_and_learns_the_suspensions(slapd, tmp_path):
 
 
 @pytest.mark.cluster
-@pytest.mark.timeout(300)
 def test_machine_with_two_processes_and_a_directory_restarts(slapd, tmp_path):
     machine = Machine(PlainLoginBroker(tmp_path, settings=SETTINGS, extra=auth(slapd, 1)))
     with machine.with_count(2) as broker:

@@ -37,6 +37,8 @@ def site(tmp_path_factory):
 def flooded(broker, topic, stall, **settings):
     """In the block, librdkafka has more to send than its share allows. Afterwards all of it is stored."""
     errors = []
+    # A retry after a timeout would store its record twice.
+    settings |= {"request_timeout_ms": 300_000, "socket_timeout_ms": 300_000}
     with Client(broker.connection()) as client:
         client.produced(topic, b"first")
         before = broker.metric(APPENDED)
@@ -114,7 +116,8 @@ def paused(node):
 
 
 def test_other_users_replicate_while_producers_wait_for_a_follower(tmp_path):
-    cluster = ShippedCluster(tmp_path, extra=LIMITS)
+    # Once the follower is fenced, writes are refused instead of waiting.
+    cluster = ShippedCluster(tmp_path, extra=LIMITS, cluster={"session_timeout_secs": 60})
     leader, follower = cluster[1], cluster[3]
     disk = StallingDisk(follower)
     with cluster, cluster.client(1) as admin:

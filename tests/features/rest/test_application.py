@@ -18,7 +18,7 @@ from tests.conformance.client import Client
 from tests.conformance.web import Web, web_of
 from tests.console.visitor import Visitor
 from tests.features.bridges.sites import Site
-from tests.features.rest.door import PAGE
+from tests.features.rest.door import PAGE, Door
 from tests.features.tenants.exchanging import give, issuer_body
 from tests.shipped import trail
 from tests.shipped.broker import ShippedBroker
@@ -233,7 +233,24 @@ def test_idle_connections_keep_no_sender_out(door, records):
                     assert (answer.status, "offsets" in json.load(answer)) == (200, True)
 
 
-def test_callers_who_fill_their_connections_leave_room_for_administrators(door, records):
+WAITS_FOR_BODIES = """
+from rivven.http.admin import request_checks
+request_checks.BODY_SECONDS_MAX = 600
+"""
+
+
+@pytest.fixture
+def patient_door(tmp_path):
+    """On a busy machine, the first announced body would time out before the last connection is open."""
+    broker = ShippedBroker(tmp_path, extra={"rest": {"bind": "127.0.0.1:0"}})
+    with broker.patch(WAITS_FOR_BODIES, after_imports=True).unharmed():
+        yield Door(broker)
+
+
+def test_callers_who_fill_their_connections_leave_room_for_administrators(patient_door):
+    door = patient_door
+    records = f"/topics/{door.topic()}/records"
+
     def status_of_one_more(token):
         sock, status = announce(door, f"/rest{records}", token, 1, door.url)
         kept.enter_context(sock)

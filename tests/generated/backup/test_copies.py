@@ -14,7 +14,7 @@ from rivven.remote.folder.objects import MARKER
 from tests.features.tiered_storage.backups import lose_disks, restore
 from tests.generated.backup.application import SECONDS, read_topics
 from tests.generated.backup.folder import Folder
-from tests.generated.backup.history import DAY_MS, BackupHistory
+from tests.generated.backup.history import DAY_MS, BackupHistory, is_piece
 from tests.generated.backup.model import now_ms
 from tests.seeds import seeds
 from tests.shipped.tenants import admin_of
@@ -44,6 +44,8 @@ class CopiedHistory(BackupHistory):
         super().begin()
         self.application.age_ms = 0
         self.expiring = dict(self.topics["orders"].records)
+        pieces = filter(is_piece, self.bucket.keys(self._folder_of("orders")))
+        self.first_pieces = {key: self.bucket.read(key) for key in pieces}
         with admin_of(self.node) as admin:
             admin.alter_topic("orders", {"segment.ms": "1000"})
         self.write()
@@ -95,12 +97,13 @@ class CopiedHistory(BackupHistory):
         )
         volume = self.directory / "volume"
         shutil.copy(volume / MARKER, self.copy)
-        shutil.rmtree(volume)
+        volume.rename(self.directory / "original")  # The killed node's folder process may still write there.
         self.copy.rename(volume)
         done = restore(self.node, *options)
         if done.returncode:
             # The metadata and the heartbeat were both read before the expiry, so nothing explains the gap.
-            assert f"/{0:020d}-" in done.stderr and "of topic orders is missing" in done.stderr, done.stderr
+            gaps = (f"{key} of topic orders is missing" for key in self.first_pieces)
+            assert any(gap in done.stderr for gap in gaps), done.stderr
             for key, content in self.first_pieces.items():
                 (volume / key).write_bytes(content)
             done = restore(self.node, *options)
@@ -124,8 +127,6 @@ class CopiedHistory(BackupHistory):
             self.begin()
             began_ms = now_ms()
             self.wait_for_uploads()
-            first = (key for key in self.bucket.keys(self._folder_of("orders")) if f"/{0:020d}-" in key)
-            self.first_pieces = {key: self.bucket.read(key) for key in first}
             self.copy_during(self.random.sample(STEPS, len(STEPS)))
             self.restore_copy(began_ms)
 
