@@ -21,8 +21,6 @@ from rivven.log import framed_file
 from rivven_shared.durations import duration_text
 
 CHECK_SECONDS = 1.0
-DISPUTE_CHECKS = 5
-"""A disagreement between clocks is logged after this many checks. Every start begins with a short one."""
 
 HOLD_NAME, HOLD_MAGIC, HOLD_VERSION = "clock-hold", b"RVCH", 1
 SAVE_SECONDS = 60.0
@@ -41,7 +39,7 @@ class ClockWatch:
         """When the file that preserves a pause of deletion by age was written, or None if
         there is no such file.
         """
-        self._leaps = self._disputed = 0
+        self._leaps = 0
         self._skewed = False
         self._doubt: Doubt = ""
         self._command = f"rivven cluster trust-clock {s.config.node.id}"
@@ -104,8 +102,7 @@ class ClockWatch:
         self._skewed = skewed
 
     def _report_clock_problem(self, state: ClockState) -> None:
-        self._disputed = self._disputed + 1 if state.doubt == "dispute" else 0
-        if state.doubt == self._doubt or 0 < self._disputed < DISPUTE_CHECKS:
+        if state.doubt == self._doubt:
             return
         self._doubt = state.doubt
         if state.doubt == "leap":

@@ -68,6 +68,8 @@ HEARD_SECONDS = 10.0
 BACKLOG_SECONDS = 2.0
 """For this long after this process was paused, other machines' reports of their time are ignored, because
 they may be as old as the pause."""
+DISPUTE_SECONDS = 5.0
+"""The lack of a majority is reported only after this long, because every start begins without one."""
 HOLD_SECONDS = 3600.0
 """How long a cluster of one or two machines waits, by default, before it trusts a forward jump of the wall
 clock.
@@ -154,6 +156,8 @@ class AgreedClock:
         reached."""
         self._stopped_ms: int | None = 0 if clustered else None
         """The date at which `expiry_ms` stands still while no majority of the machines' clocks agrees."""
+        self._disputed_at = -math.inf
+        """The elapsed seconds at which the latest dispute among three or more machines began."""
         self._earlier: float | None = None
         """In a cluster of two machines: the other machine's clock offset, while its clock is far behind this
         one's."""
@@ -263,8 +267,9 @@ class AgreedClock:
         offset, now = self._last
         held = [at for lower, at in self._lowest if offset - lower > LEAP_MS] if self.doubt == "leap" else []
         leaped = now - self._leap.at <= HOLD_SECONDS
+        is_brief = self.doubt == "dispute" and now - self._disputed_at < DISPUTE_SECONDS
         return ClockState(
-            self.doubt,
+            "" if is_brief else self.doubt,
             math.ceil(held[-1] + self.hold_seconds - now) if held else 0,
             round(self._leap.offset) if leaped else 0,
             round(now - self._leap.at) if leaped else 0,
@@ -332,6 +337,8 @@ class AgreedClock:
         elif self._vouched is not None:
             found = self._vouched
         else:
+            if self.doubt != "dispute":
+                self._disputed_at = self._last.at
             self._stopped_ms = self.expiry_ms()
             self.doubt = "dispute"
             return

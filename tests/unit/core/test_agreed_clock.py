@@ -85,6 +85,14 @@ def test_nothing_expires_on_a_starting_node_until_it_knows_the_cluster_time():
     assert Node(None, None).clock.expiry_ms() == 0
 
 
+def test_starting_node_reports_the_lack_of_a_clock_majority_only_if_it_lasts():
+    node = Node(None, None)
+    node.run(4)
+    assert (node.clock.state().doubt, node.clock.expiry_ms()) == ("", 0)
+    node.run(1)
+    assert node.clock.state().doubt == "dispute"
+
+
 def test_node_that_sees_no_clock_majority_takes_the_time_from_a_voter_that_does():
     node = Node(None, None, None, None)
     node.own.leap(DAY)
