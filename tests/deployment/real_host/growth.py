@@ -52,6 +52,7 @@ def start_s3(server):
 
 def grow_to_three_nodes(server):
     job = section(LIFECYCLE, "Grow from one node").replace("Wrote", "sudo: a password is required\nWrote", 1)
+    job = job.replace("6.7KiB", "...")  # A few bytes are shown without a unit.
     server.desk.do_job(re.sub(r"--backup 's3:[^']+", rf"\g<0>&endpoint=http://{S3}", job))
     server.produce("three nodes")
 
