@@ -161,10 +161,10 @@ def test_administrator_clears_the_refusals_after_unlocking_an_account(broker, sl
 
     def audited():
         events = web_of(broker).get("/v1/audit/events?action=clear-refusals").json["items"]
-        return [each for each in events if each["result"] == "success"]
+        return [each for each in events if (each["result"], each["resource"]) == ("success", "user:LUCY")]
 
     [event] = broker.until(audited)
-    assert (event["resource"], event["details"]["cleared"]) == ("user:LUCY", 4)
+    assert event["details"]["cleared"] == 4
 
 
 def test_sdk_clears_a_password_that_was_tried_before_it_was_set(broker, slapd):
