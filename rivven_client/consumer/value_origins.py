@@ -36,7 +36,7 @@ class ValueOrigins:
 
     def __init__(self, code: CodeType) -> None:
         self._code = code
-        self._instructions = list(_single_instructions(code))
+        self._instructions: list[dis.Instruction] = list(_single_instructions(code))
         self._parameters = code.co_varnames[: code.co_argcount + code.co_kwonlyargcount]
 
     def of_iterable(self, position: int) -> Origins:
@@ -60,7 +60,8 @@ class ValueOrigins:
                 return None
             step = self._instructions[index]
             depth += dis.stack_effect(step.opcode, step.arg, jump=bool(branches))
-        return next(each for each in reversed(self._instructions[:index]) if each.opname != "PUSH_NULL")
+        earlier = [each for each in self._instructions[:index] if each.opname != "PUSH_NULL"]
+        return earlier[-1]
 
     def call_at(self, position: int) -> Result | None:
         return self._call(self._index_at(position))
