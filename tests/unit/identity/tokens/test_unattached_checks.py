@@ -17,6 +17,6 @@ def test_token_made_for_somebody_else_is_refused_until_its_maker_can_be_checked(
     store = Store()
     store.authentication.origins[PROVIDER] = lambda _origin: None
     token = store.make(origin=Credential(PROVIDER, "bob"))
-    assert "creator" in store.refused(token.text)
+    assert "the user who created the token" in store.refused(token.text)
     store.authentication.judge_maker = lambda _origin: None
     assert store.accepted(token.text).principal.name == "alice"
