@@ -123,13 +123,19 @@ def live_the_first_day(sandbox):
 
 
 def edit_configuration(sandbox):
-    """With the default interval of ten minutes, the restore would have no record of the application."""
+    """The backup's interval is short enough for uploads to run during the jobs."""
     text = read_config(sandbox, SERVER).replace("  log.retention.hours: 168\n", EDIT)
-    text = re.sub(r"( +)backup: true\n", r"\g<0>\1backup_interval: 2\n", text)
+    text = re.sub(r"( +)backup: true\n", r"\g<0>\1backup_interval: 60\n", text)
     (sandbox.files(SERVER) / "etc/rivven/rivven.yaml").write_text(text)
-    sandbox.run(SERVER, "sudo systemctl restart rivven")
     (_, save_copies), _ = blocks(PRODUCTION, KEEP)
     sandbox.types(DESK, "$ rm -r saved-config\n", save_copies)
+
+
+def back_up_every_two_seconds(sandbox):
+    """This edit is lost with the node. On a busy machine, moto cannot serve four nodes at that rate."""
+    text = read_config(sandbox, SERVER).replace("backup_interval: 60\n", "backup_interval: 2\n")
+    (sandbox.files(SERVER) / "etc/rivven/rivven.yaml").write_text(text)
+    sandbox.run(SERVER, "sudo systemctl restart rivven")
 
 
 def lose_and_restore_node(sandbox):
@@ -204,6 +210,7 @@ def test_deployment_is_restored_grown_replaced_renewed_and_rotated_without_a_los
         live_the_first_day(sandbox)
         cluster_id = ask(sandbox, "cluster status")["cluster_id"]
         edit_configuration(sandbox)
+        back_up_every_two_seconds(sandbox)
         restored = lose_and_restore_node(sandbox)
 
         application = Application(sandbox, "after")
