@@ -56,8 +56,7 @@ def is_called_directly(call: Call, caller: Call) -> bool:
         return type(caller.global_names.get(callee.argval)) is FunctionType
     if callee.opname in ("LOAD_ATTR", "LOAD_METHOD"):
         return bool(callee.argval == call.code.co_name)
-    # Decorators and callbacks call a variable. Reading it would keep all of the frame's values alive.
-    return callee.opname.startswith(("LOAD_FAST", "LOAD_DEREF"))
+    return False  # A variable may hold native code, and reading it would keep the frame's values alive.
 
 
 def _loop_reads_alone(scope: _Scope, generators: Sequence[Call]) -> bool:

@@ -322,6 +322,10 @@ def lets_a_builtin_method_swallow_an_error(consumer):
     rows.extend(map(stops_with_a_file, [consumer]))
 
 
+def lets_a_builtin_in_a_variable_swallow_an_error(consumer, collect=list):
+    collect(map(stops_with_a_file, [consumer]))
+
+
 def lets_unpacking_swallow_an_error(consumer):
     return [*map(stops_with_a_file, [consumer])]
 

@@ -75,6 +75,7 @@ ROWS = {
         shapes.lends_a_generator_to_each_step,
         shapes.lets_a_builtin_swallow_an_error,
         shapes.lets_a_builtin_method_swallow_an_error,
+        shapes.lets_a_builtin_in_a_variable_swallow_an_error,
         shapes.lets_unpacking_swallow_an_error,
         shapes.lets_a_builtin_swallow_an_error_after_a_branch,
         shapes.swallows_a_time_out,
@@ -132,11 +133,17 @@ def cases(*, awaited):
     ]
 
 
+def call_by_name(shape, consumer):
+    """The consumer doubts a call through a variable, which may hold native code."""
+    owner = getattr(shape, "__self__", shapes)
+    exec(f"owner.{shape.__name__}(consumer)", {"owner": owner, "consumer": consumer})
+
+
 @pytest.mark.parametrize(("row", "shape"), cases(awaited=False))
 def test_close_commits_what_its_row_says(orders, row, shape):
     with orders.consumer(on_revoked=lambda _: consumer.commit()) as consumer:
         next(consumer)
-        shape(consumer)
+        call_by_name(shape, consumer)
     assert orders.committed() == promises()[row]
 
 
