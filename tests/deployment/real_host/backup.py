@@ -44,6 +44,8 @@ def rehearse_a_restore(server):
 
 
 def start_with_a_hung_mount(server):
+    """The mount is hard, so a start that waited for it would never end."""
+    _print_start_duration(server)
     server.as_root("systemctl stop nfs-server nfsdcld")  # Left alone, nfsdcld spins.
     server.wait_until("timeout --signal KILL 3 stat /mnt/backup; [ $? = 137 ]")
     _restart_and_produce(server, "hung mount")
@@ -78,7 +80,14 @@ def _restart_and_produce(server, record):
     server.as_root("timeout 240 systemctl restart rivven")
     log = server.new_log()
     assert "Failed with result" not in log, log
+    _print_start_duration(server)
     server.produce(record)
+
+
+def _print_start_duration(server):
+    began = int(server.show("InactiveExitTimestampMonotonic"))
+    ready = int(server.show("ActiveEnterTimestampMonotonic"))
+    print(f"the last start took {(ready - began) / 1e6:.1f} s by the machine's clock")
 
 
 def lose_the_node(server):

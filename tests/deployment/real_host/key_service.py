@@ -51,6 +51,15 @@ def restart_with_an_expired_secret_id(server):
     server.wait_until_serving()
     server.assert_no_record_is_lost()
 
+    # Without the broker's guard, those restarts would have locked the role.
+    logins = [_can_log_in(server, secret_id) for secret_id in ("second", "first", "first", "second")]
+    assert logins == [True, False, False, False], logins
+
+
+def _can_log_in(server, secret_id):
+    body = json.dumps({"role_id": "rivven", "secret_id": secret_id})
+    return "client_token" in server.as_root(f"curl -sS --json '{body}' http://{BAO}/v1/auth/approle/login")
+
 
 def _fail_to_start(server, times):
     count = "journalctl --unit rivven | grep 'Main process exited.*status=8/' | wc -l"
