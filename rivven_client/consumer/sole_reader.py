@@ -9,7 +9,7 @@ import builtins
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from functools import lru_cache
-from inspect import CO_COROUTINE, getattr_static
+from inspect import getattr_static
 from itertools import islice
 from types import CodeType, FunctionType, ModuleType
 
@@ -47,8 +47,6 @@ def is_sole_reader(stack: Sequence[Call], generators: Sequence[Call]) -> bool:
 
 def is_called_directly(call: Call, caller: Call) -> bool:
     """Whether `caller` is seen to make the call itself, and not through native code such as `map`."""
-    if call.code.co_flags & CO_COROUTINE:
-        return True  # `await` passes an exception on, and the close asks a task for its own.
     callee = _origins_in(caller.code).callee_at(caller.position)
     if callee is None:
         return False

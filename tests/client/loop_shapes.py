@@ -326,6 +326,21 @@ def lets_a_builtin_in_a_variable_swallow_an_error(consumer, collect=list):
     collect(map(stops_with_a_file, [consumer]))
 
 
+def lets_anext_swallow_an_error(consumer):
+    class Pages:
+        async def __anext__(self):
+            values = values_of(consumer)
+            with open(os.devnull):  # noqa: ASYNC230
+                for _ in values:
+                    raise StopAsyncIteration
+
+    async def read():
+        await anext(Pages(), None)
+        consumer.close()
+
+    asyncio.run(read())
+
+
 def lets_unpacking_swallow_an_error(consumer):
     return [*map(stops_with_a_file, [consumer])]
 

@@ -76,6 +76,7 @@ ROWS = {
         shapes.lets_a_builtin_swallow_an_error,
         shapes.lets_a_builtin_method_swallow_an_error,
         shapes.lets_a_builtin_in_a_variable_swallow_an_error,
+        shapes.lets_anext_swallow_an_error,
         shapes.lets_unpacking_swallow_an_error,
         shapes.lets_a_builtin_swallow_an_error_after_a_branch,
         shapes.swallows_a_time_out,
