@@ -58,7 +58,7 @@ class AccessChanges:
     def __init__(self, site: ApplySite, changes: Sequence[PlannedChange]) -> None:
         self._site = site
         self._new_acls = [rule_of(each.key) for each in changes if each.key.kind == "acl" and each.wanted]
-        self._leaves_denial = any(
+        self._leaves_denial = _deletes_a_lasting_member(changes) or any(
             each.needs == "denials" and each.key.kind in ("user", "role", "member") for each in changes
         )
 
@@ -173,6 +173,13 @@ class AccessChanges:
     def _own(self) -> Members:
         question = {"action": "ALTER", "resource": "cluster"}
         return dict(rest.explain(self._site.api, query=question, realm=self._site.namespace))
+
+
+def _deletes_a_lasting_member(changes: Sequence[PlannedChange]) -> bool:
+    """Whether a name loses a role, and so its denials, with its user, and is then given the role again."""
+    deleted = {f"User:{each.key.name}" for each in changes if each.key.kind == "user" and each.wanted is None}
+    joins = (each for each in changes if each.key.kind == "member" and each.wanted is not None)
+    return any(each.key.name.partition(" ")[2] in deleted for each in joins)
 
 
 def _grants(role: Members | None) -> set[Grant]:

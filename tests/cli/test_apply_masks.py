@@ -295,6 +295,23 @@ def test_user_leaves_a_denied_role_only_after_it_has_got_its_next_denial(rivven,
 
 
 @pytest.mark.usefixtures("removes_its_rules")
+def test_pruned_user_who_stays_a_member_gets_its_denied_role_back_in_the_next_step(rivven, topic):
+    def file(field, users):
+        denial = {"resource": f"topic:{topic}secret", "actions": ["READ"], "permission": "deny"}
+        return {
+            "acls": [denial | {"principal": f"role:{topic}"}],
+            "roles": [{"name": topic, "permissions": [], "members": [f"user:{topic}"]}],
+            "users": users,
+            "rules": [mask(topic, topic, fields=[field])],
+        }
+
+    own = f"--name {topic} --prune"
+    apply(rivven, file("email", [{"name": topic}]), own)
+    order = steps(rivven, file("phone", []), own)
+    assert order == ["change rule", "delete user", "create member", "change rule"]
+
+
+@pytest.mark.usefixtures("removes_its_rules")
 def test_callers_group_may_leave_a_role_unless_that_has_rights_on_the_cluster(broker, rivven, topic):
     def file(field, *joined):
         roles = [
