@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import re
 from pathlib import Path
+from typing import NamedTuple
 
 from rivven.core.private_files import write_for_service
 from rivven_cli.commands.config import UNIT_FILE, read_bundled_file
@@ -16,7 +17,9 @@ from rivven_cli.setup.service import Service
 _DEFAULT_COMMAND = "/opt/rivven/bin/rivven"
 
 _RETIRED_SETTINGS = f"""
+[Unit]
 Documentation=file:///usr/share/doc/rivven/README.md
+[Service]
 ExecReload=/bin/kill -HUP $MAINPID
 ExecStartPre={_DEFAULT_COMMAND} config check /etc/rivven/rivven.yaml
 KillMode=mixed
@@ -37,6 +40,13 @@ ReadWritePaths=-{folder}
 """
 
 
+class _Setting(NamedTuple):
+    section: str
+    """systemd ignores a key in the wrong section, or before the first."""
+    key: str
+    value: str
+
+
 def update_unit(service: Service) -> str:
     """Installs this version's unit, and returns what was done. Raises CommandFailed and OSError."""
     if not service.unit.exists():
@@ -44,6 +54,7 @@ def update_unit(service: Service) -> str:
     installed = service.unit.read_text()
     shipped = read_bundled_file(UNIT_FILE).replace(_DEFAULT_COMMAND, service.command())
     _refuse_to_lose_edits(service, installed, shipped)
+    _refuse_two_commands(service, shipped)
     result = f"{service.unit} is up to date."
     if installed != shipped:
         previous = service.unit.with_suffix(".service.previous")
@@ -83,11 +94,22 @@ def _refuse_to_lose_edits(service: Service, installed: str, shipped: str) -> Non
     retired = _RETIRED_SETTINGS.replace(_DEFAULT_COMMAND, service.command())
     known = _settings_in(shipped, retired, *_read_drop_ins(service))
     # Only keys are shown, because a value may be a secret.
-    edited = {line.partition("=")[0] for line in _settings_in(installed) if line not in known}
+    edited = {f"{each.key} in {each.section}" for each in _settings_in(installed) if each not in known}
     if edited:
         raise CommandFailed(
             f"{service.unit} has your own values for {', '.join(sorted(edited))}, so nothing was changed",
-            "copy those lines into a drop-in with `systemctl edit rivven`, and run this again",
+            "copy those lines and their section headers into a drop-in with `systemctl edit rivven`, and run"
+            " this again. If ReadWritePaths names the backup's folder, delete that path instead",
+            Exit.REFUSED,
+        )
+
+
+def _refuse_two_commands(service: Service, shipped: str) -> None:
+    commands = _service_values("ExecStart", shipped, *_read_drop_ins(service))
+    if len(commands) > 1 and commands[-2] != "":
+        raise CommandFailed(
+            "a drop-in adds a second ExecStart, which systemd refuses, so nothing was changed",
+            "put an empty `ExecStart=` before yours with `systemctl edit rivven`, and run this again",
             Exit.REFUSED,
         )
 
@@ -103,9 +125,8 @@ def _warn_without_cluster_id_file(service: Service) -> None:
 
 
 def _is_read_only(folder: Path, service: Service) -> bool:
-    settings = _settings_in(service.unit.read_text(), *_read_drop_ins(service))
-    protections = [line for line in settings if line.startswith("ProtectSystem=")]
-    return protections[-1:] == ["ProtectSystem=strict"] or any(map(folder.is_relative_to, _READ_ONLY))
+    protections = _service_values("ProtectSystem", service.unit.read_text(), *_read_drop_ins(service))
+    return protections[-1:] == ["strict"] or any(map(folder.is_relative_to, _READ_ONLY))
 
 
 def _allowed_folder(service: Service) -> Path | None:
@@ -124,6 +145,20 @@ def _read_drop_ins(service: Service) -> list[str]:
     return [path.read_text() for path in sorted(service.unit.with_suffix(".service.d").glob("*.conf"))]
 
 
-def _settings_in(*texts: str) -> list[str]:
-    lines = [line.strip() for text in texts for line in text.splitlines()]
-    return [line for line in lines if line and not line.startswith(("#", ";", "["))]
+def _service_values(key: str, *texts: str) -> list[str]:
+    return [each.value for each in _settings_in(*texts) if (each.section, each.key) == ("[Service]", key)]
+
+
+def _settings_in(*texts: str) -> list[_Setting]:
+    settings = []
+    for text in texts:
+        section = "no section"
+        lines = [line.strip() for line in text.splitlines() if not line.lstrip().startswith(("#", ";"))]
+        # A backslash continues a value, which must not be shown as a key.
+        for line in "\n".join(lines).replace("\\\n", " ").splitlines():
+            if line.startswith("["):
+                section = line
+            elif line:
+                key, _, value = line.partition("=")
+                settings.append(_Setting(section, key.strip(), value.strip()))
+    return settings

@@ -361,3 +361,18 @@ def test_edited_unit_is_updated_only_once_a_drop_in_has_the_edit(single):
     update_unit(single)
     assert single.unit.read_text() == (ROOT / "deploy/rivven.service").read_text()
     assert drop_in.read_text() == edit
+
+
+@pytest.mark.parametrize("head", ["ExecStart=\n", "[Unit]\nExecStart=\n", "[Service]\n"])
+def test_unit_is_kept_while_systemd_would_ignore_or_refuse_the_drop_in(single, head):
+    [shipped] = (line for line in RELEASED_UNIT.read_text().splitlines() if line.startswith("ExecStart="))
+    own = shipped.replace("/var/lib/rivven/data", "\\\n  /srv/private")
+    single.unit.write_text(RELEASED_UNIT.read_text().replace(shipped, own))
+    drop_in = single.root / "rivven.service.d/override.conf"
+    drop_in.parent.mkdir()
+    drop_in.write_text(head + own)
+    with pytest.raises(CommandFailed, match="ExecStart") as raised:
+        update_unit(single)
+    assert "/srv/private" not in raised.value.reason and own in single.unit.read_text()
+    drop_in.write_text(f"[Service]\nExecStart=\n{own}")
+    assert "is updated" in update_unit(single)
