@@ -9,6 +9,7 @@ umask 077
 kind=plain
 folder=$(cd -- "$(dirname -- "$0")" && pwd)
 unit=/etc/systemd/system/rivven.service
+state_directories="/var/lib/rivven /var/lib/rivven/data /var/lib/rivven-keys"
 rivven=${1:-$(sed -n 's/^ExecStart=\([^ ]*\) server.*/\1/p' "$unit" 2>/dev/null || true)}
 rivven=${rivven:-/opt/rivven/bin/rivven}
 cd /
@@ -36,6 +37,15 @@ esac
 "$rivven" setup --help | grep -q -e --apply ||
     fail "$rivven is older than this folder, so nothing was changed" "upgrade this node first: see docs/operate/upgrade.md"
 
+# The unit would mount such a volume over the restored keys and data.
+if [ "$kind" = restore ]; then
+    for path in $state_directories; do
+        if findmnt --fstab --mountpoint "$path" >/dev/null 2>&1 && ! mountpoint -q "$path"; then
+            fail "$path is in /etc/fstab but not mounted, so nothing was changed" "mount it, and run this again"
+        fi
+    done
+fi
+
 if [ "$kind" != plain ] && [ -f "$unit" ] && [ -f /etc/rivven/rivven.yaml ]; then
     exec "$rivven" setup --apply "$folder"
 fi
@@ -50,14 +60,14 @@ for path in /etc/rivven "$unit"; do
     fi
 done
 # The new configuration would encrypt another broker's data, which cannot be undone. An empty volume is fine.
-for path in /var/lib/rivven /var/lib/rivven/data /var/lib/rivven-keys; do
+for path in $state_directories; do
     if [ -d "$path" ] && [ -n "$(find "$path/" -mindepth 1 -maxdepth 1 ! -name lost+found ! -name data)" ]; then
         fail "$path is not empty, so nothing was changed" "this script installs only a new node: move those files away"
     fi
 done
 
 id rivven >/dev/null 2>&1 || useradd --system --user-group --home-dir /var/lib/rivven --shell /usr/sbin/nologin rivven
-install -d -m 700 -o rivven -g rivven /var/lib/rivven /var/lib/rivven/data /var/lib/rivven-keys
+install -d -m 700 -o rivven -g rivven $state_directories
 
 mkdir /etc/rivven
 # After a failure, this script must be able to run again.

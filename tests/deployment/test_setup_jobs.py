@@ -12,7 +12,7 @@ from rivven.app.storage import METADATA_JOURNAL
 from tests.architecture.source import ROOT
 from tests.deployment.root_sandbox import DESK, HOSTS, SERVER, Sandbox, install_lines, needs_root
 
-pytestmark = [pytest.mark.slow, needs_root]
+pytestmark = [pytest.mark.slow, pytest.mark.timeout(1500), needs_root]
 
 SECOND, THIRD = HOSTS[1:3]
 
@@ -95,6 +95,9 @@ def test_node_whose_disks_are_lost_is_restored_with_its_own_files(sandbox):
     restore = f"rivven setup --restore --from root@{SERVER} --keyring"
     assert "cluster restore` failed" in refused(sandbox, f"{restore} empty && {install(1, SERVER)}")
     sandbox.run(DESK, f"{restore} keyring\nscp -r rivven-setup/node-1 root@{SERVER}:")
+    sandbox.run(SERVER, "echo '/var/lib/rivven-keys /var/lib/rivven-keys none bind' >> /etc/fstab")
+    assert "not mounted" in refused(sandbox, install(1, SERVER))
+    sandbox.run(SERVER, "mount /var/lib/rivven-keys")
     sandbox.run(SERVER, HANG_UP_IN_THE_RESTORE)
     assert sandbox.run(SERVER, "find /var/lib/rivven /var/lib/rivven-keys ! -user rivven") == ""
     sandbox.run(DESK, f"{install(1, SERVER)}\n{install(1, SERVER)}")
