@@ -127,7 +127,13 @@ def backup_of_a_node_without_the_check(stage):
     cluster[1].program = cluster[2].program = program_of(SIXTH_RELEASE, stage.directory)
     with cluster:
         upgrade(1)
-        [finding] = stage.see(cluster[1])
-        assert finding.nodes == (2,)
+
+        def named_nodes():
+            findings = findings_of(cluster[1], thorough=True)
+            return [each.nodes for each in findings if each.code == "BACKUP_UNCHECKED"]
+
+        # Node 1 is named too, until it has replaced the older version's heartbeat in the bucket.
+        cluster.until(lambda: named_nodes() == [(2,)], "a finding that names only node 2")
+        stage.see(cluster[1])
         upgrade(2)
         stage.see_gone(cluster[1])
