@@ -31,8 +31,8 @@ FOLDERS = """
 LEFT_OUT = {
     "deployment": """
         chart chart_pods chart_releases confined container_engine containers image install_pages
-        installed_node kubelet lifecycle_page manifests operations_manual pod pod_logins production_page
-        real_host release safeguards setup_jobs signed_release systemd
+        installed_node interrupted_rotation kubelet lifecycle_page manifests operations_manual pod
+        pod_logins production_page real_host release safeguards setup_jobs signed_release systemd
     """,
     "dev": """
         answer_types ci client_distribution compile_rules deadline dist environment extras formats isolation
