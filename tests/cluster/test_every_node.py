@@ -70,6 +70,8 @@ def test_commands_ask_each_node_once_or_fail(tmp_path, commit):
             said = rivven(url, words, Exit.UNREACHABLE)
             assert "node 2" in said.err and url in said.err
         assert said.out, "the events of the first node are shown all the same"
+        # A URL that no node advertises gets five seconds, which a first login on a busy machine can exceed.
+        rest.whoami(api_of(second))
         with cluster.client(1) as client:
             assert nodes_with_session(url, Exit.UNREACHABLE) == {"1"}
             assert nodes_with_session(f"{url},{second.admin_url()}") == {"1", "2"}
