@@ -5,8 +5,8 @@ import re
 import pytest
 
 from tests.architecture.source import ROOT
+from tests.deployment.desk_commands import eventually, install, refused
 from tests.deployment.root_sandbox import DESK, HOSTS, Sandbox, install_lines, needs_root
-from tests.deployment.test_setup_jobs import eventually, install, refused
 
 pytestmark = [pytest.mark.nightly, pytest.mark.cluster, pytest.mark.timeout(1500), needs_root]
 

@@ -10,6 +10,7 @@ import pytest
 
 from rivven.app.storage import METADATA_JOURNAL
 from tests.architecture.source import ROOT
+from tests.deployment.desk_commands import eventually, install, refused
 from tests.deployment.root_sandbox import DESK, HOSTS, SERVER, Sandbox, install_lines, needs_root
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(1500), needs_root]
@@ -37,19 +38,6 @@ timeout 120 sh -c 'until [ -e /var/lib/rivven/data/{METADATA_JOURNAL} ]; do :; d
 kill -HUP -$! || true
 wait
 """
-
-
-def install(node, host):
-    """The folder is copied over the earlier one, as by an operator who deletes nothing."""
-    return f"scp -r rivven-setup/node-{node} root@{host}: && ssh root@{host} sh node-{node}/install.sh"
-
-
-def refused(sandbox, command):
-    return sandbox.run(DESK, f"if ({command}) 2>&1; then exit 1; fi")
-
-
-def eventually(command):
-    return f"timeout 120 sh -c 'until {command}; do sleep 0.5; done'"
 
 
 @pytest.fixture
