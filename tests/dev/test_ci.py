@@ -41,7 +41,7 @@ def ci(tmp_path):
     program("bin/go", 'echo "go version go${GO:-1.26.0} linux/amd64"')
     program("bin/micromamba", 'echo "micromamba $*" >> installed')
     program("bin/make", f'echo "$1 $DEADLINE" >> deadlines; {noted}')
-    for name in ("bash", "cat", "dirname", "grep", "rm"):
+    for name in ("bash", "cat", "dirname", "grep", "rm", "tee"):
         (tmp_path / "bin" / name).symlink_to(shutil.which(name))
     shutil.copytree(ROOT / ".ci", tmp_path / ".ci")
 
