@@ -227,6 +227,10 @@ class Membership(Protocol):
         """Fetches the state of the Raft quorum from the controller. Raises RivvenError if there is none."""
         ...
 
+    async def wait_applied(self, index: int) -> None:
+        """Waits until this node has applied the Raft entry `index`. Raises RivvenError if it stops first."""
+        ...
+
     @property
     def cut_off(self) -> bool:
         """Whether this node has had no lease for longer than an election takes."""

@@ -34,7 +34,10 @@ CLUSTER_CODES: Final = (
     REHEARSAL,
 )
 
-INCOMPLETE: Final = "the controller quorum or the internal topics are still being resized"
+INCOMPLETE: Final = (
+    "the controller quorum or the internal topics are still being resized,"
+    " or the answering node's metadata is not up to date"
+)
 """Why a cluster is not whole if its status names no other reason."""
 
 

@@ -32,8 +32,8 @@ CLUSTER_SETTLING: Final = FindingCode(
     Severity.NOTE,
     "cluster",
     "An operation is in progress and needs no action: partitions are being reassigned, a node is loading"
-    " groups or transactions, or the voters and the internal topics are being resized for the number of"
-    " nodes.",
+    " groups, transactions or metadata, or the voters and the internal topics are being resized for the"
+    " number of nodes.",
     "rivven cluster status --wait",
     unhealthy=True,
 )

@@ -11,6 +11,7 @@ from functools import partial
 import pytest
 
 from rivven.types import CLUSTER_NAME, Operation, ResourceType
+from rivven_shared.cluster_findings.judge import INCOMPLETE, judge_cluster
 from tests.cluster.machines import CONFIG, Site, until
 from tests.shipped.cluster import NodeClient
 from tests.shipped.command import RIVVEN, execute
@@ -39,6 +40,24 @@ def test_status_and_metrics_show_three_voters(site):
         re.findall(r"^rivven_cluster_(\w+) (\d+)", site.web(2).get("/metrics").text.decode(), re.MULTILINE)
     )
     assert samples.items() > {"nodes": "3", "nodes_alive": "3", "partitions_without_leader": "0"}.items()
+
+
+def test_metadata_changes_in_flight_leave_the_cluster_healthy(site):
+    """A follower applies each change a moment after the controller."""
+    controller = site.json("rivven cluster status --wait")["leader"]
+    follower = site.web(controller % 3 + 1)
+
+    def change_acls():
+        with client(site, controller) as admin:
+            for number in range(100):
+                admin.allow("nobody", Operation.READ, ResourceType.GROUP, f"group-{number}")
+
+    with ThreadPoolExecutor() as threads:
+        changes = threads.submit(change_acls)
+        while not changes.done():
+            findings = judge_cluster(follower.get("/v1/cluster").json)
+            assert INCOMPLETE not in [finding.text for finding in findings]
+        changes.result()
 
 
 def test_metadata_watch_continues_from_node_to_node(site):

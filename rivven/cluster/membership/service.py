@@ -133,6 +133,9 @@ class NodeMembership:
             return self._own_quorum()
         return decoded(await self._links.call(self.controller, Call.QUORUM, [], ANSWER_SECONDS), Quorum)
 
+    async def wait_applied(self, index: int) -> None:
+        await self._log.runner.wait_applied(index)
+
     @property
     def cut_off(self) -> bool:
         return self._clock.monotonic() > self._heartbeats.lease_end + CUT_OFF_SECONDS

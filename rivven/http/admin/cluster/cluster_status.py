@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import re
 from collections import Counter
 from collections.abc import Mapping
@@ -50,6 +51,9 @@ if TYPE_CHECKING:
 NAMES_MAX = 100
 SILENT_MS = 1_500
 """A node that has missed three heartbeats is probably gone, though it is not fenced yet."""
+APPLY_SECONDS = 1.0
+"""How long the status waits for this node to apply what the controller has committed. A follower is a moment
+behind with every change, which says nothing about the cluster's health."""
 
 _STUCK_MOVE = re.compile(r"the manual move of (?P<topic>.+)-\d+(?= cannot end)")
 
@@ -204,6 +208,10 @@ async def describe_cluster(
         with suppress(RivvenError):
             # The status is needed most when there is no quorum, so report what this node knows.
             quorum = await membership.quorum()
+        if quorum is not None and metadata.index < quorum.committed:
+            with suppress(RivvenError, TimeoutError):
+                async with asyncio.timeout(APPLY_SECONDS):
+                    await membership.wait_applied(quorum.committed)
     image = metadata.image
     info = ClusterInfo(
         cluster_id=broker.cluster_id,

@@ -41,6 +41,7 @@ class World(Controller):
     """Stands for the metadata service and for the membership."""
 
     secret_ids = ("a",)
+    catches_up = True
 
     def __init__(self):
         super().__init__()
@@ -60,6 +61,11 @@ class World(Controller):
     async def quorum(self):
         return Quorum(1, 1, 10, tuple(self.members))
 
+    async def wait_applied(self, index):
+        if not self.catches_up:
+            await asyncio.Event().wait()
+        self.index = index
+
     def sync_delay(self, node_id):
         return None
 
@@ -72,14 +78,22 @@ class World(Controller):
         return (await cluster_status.routes(broker, self, self)[0].handler(CALL)).model_dump()
 
 
-async def test_cluster_status_is_unhealthy_with_stale_metadata_silent_voters_or_missing_replicas():
+@pytest.mark.parametrize("catches_up", [True, False])
+async def test_cluster_status_of_a_node_with_stale_metadata_is_healthy_only_if_it_catches_up(
+    monkeypatch, catches_up
+):
+    monkeypatch.setattr(cluster_status, "APPLY_SECONDS", 0.01)
+    world = World()
+    world.index, world.catches_up = 9, catches_up
+    found = await world.status()
+    assert (found["quorum"], found["whole"]) == (True, catches_up)
+
+
+async def test_cluster_status_is_unhealthy_with_silent_voters_or_missing_replicas():
     world = World()
     partition = world.partition(1, 2, 3)
     assert (await world.status())["whole"]
     assert not list(advice(await world.status()))
-    world.index = 9
-    assert not (await world.status())["whole"], "this node has not heard the news"
-    world.index = 10
     for voter, silent_ms, whole in ((False, 0, False), (True, 2000, False), (True, 0, True)):
         world.members[2] = QuorumMember(3, voter, 10, silent_ms, ("a",), 0)
         assert (await world.status())["whole"] is whole
