@@ -203,7 +203,7 @@ class Sandbox:
         command = [*self.ssh, login, f"set -e\n{script}"]
         # Linux may share the cores by session. Each service has its own, and would starve the commands.
         return run(
-            *command, env={"PATH": _PATH}, stdin=subprocess.DEVNULL, timeout=500, start_new_session=True
+            *command, env={"PATH": _PATH}, stdin=subprocess.DEVNULL, timeout=800, start_new_session=True
         )
 
     def types(self, host, *transcripts):

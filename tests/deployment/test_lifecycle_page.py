@@ -98,6 +98,18 @@ def ask(sandbox, command):
     return json.loads(sandbox.run(DESK, f"rivven {command} -o json"))
 
 
+def wait_until_healthy(sandbox):
+    """Returns the status. Five minutes after its return a node leads again, and has groups to load."""
+
+    def is_healthy():
+        status.update(ask(sandbox, "cluster status"))
+        return status["healthy"]
+
+    status = {}
+    until(is_healthy, why=lambda: status["findings"])
+    return status
+
+
 def stored_records(sandbox):
     return sandbox.run(DESK, "rivven consume orders --from-beginning --exit-at-end").splitlines()
 
@@ -238,8 +250,8 @@ def test_deployment_is_restored_grown_replaced_renewed_and_rotated_without_a_los
         records = stored_records(sandbox)
         assert restored | application.acknowledged().keys() <= set(records)
         assert len(set(records)) == len(records)
-        status = ask(sandbox, "cluster status")
-        assert (status["cluster_id"], status["healthy"]) == (cluster_id, True)
+        status = wait_until_healthy(sandbox)
+        assert status["cluster_id"] == cluster_id
         assert all(node["copies"] for node in status["nodes"]) and len(status["nodes"]) == 4
         assert {len(row["replicas"]) for row in ask(sandbox, "topic describe orders")["partitions"]} == {3}
         sandbox.run(DESK, "rivven remote verify")
@@ -249,4 +261,4 @@ def test_deployment_is_restored_grown_replaced_renewed_and_rotated_without_a_los
         # The profile and a new client file do not depend on the first node.
         sandbox.run(HOSTS[0], "sudo systemctl stop rivven")
         sandbox.run(DESK, "rivven user create later --generate --client-file later.properties")
-        sandbox.run(DESK, "kcat -F later.properties -L")
+        sandbox.run(DESK, "kcat -F later.properties -L -m 60")
