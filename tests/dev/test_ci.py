@@ -61,7 +61,7 @@ def test_ci_runs_the_cheap_stages_then_the_readmes_commands_then_the_slow_tests(
     code, calls = ci()
     assert code == 0
     assert calls[:4] == ["lint", "docs", "tools/newcomer.py", "test DURATIONS=reports/durations/test.txt"]
-    slow = "slow WORKERS=5 DURATIONS=reports/durations/slow.txt"
+    slow = "slow WORKERS=4 DURATIONS=reports/durations/slow.txt"
     assert sorted(calls[4:]) == sorted([slow, *ci("variants")[1]])
 
 
