@@ -10,6 +10,7 @@ import sys
 import time
 from collections.abc import Iterable
 from contextlib import suppress
+from dataclasses import fields
 from types import TracebackType
 from typing import Any, Final, Self
 
@@ -118,5 +119,6 @@ class RestartPauses:
 
 def plain_profile(profile: Profile) -> Message:
     """Returns the keyword arguments from which a child process rebuilds this `Profile`."""
-    own = {"name": profile.name, "settings": dict(profile.settings), "realm": profile.realm}
-    return own | {"token_file": profile.token_file}
+    arguments = {each.name: getattr(profile, each.name) for each in fields(profile)}
+    del arguments["jwt_source"]  # A callback cannot be sent, and no profile from a file has one.
+    return arguments | {"settings": dict(profile.settings)}

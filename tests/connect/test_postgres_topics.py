@@ -18,7 +18,7 @@ from tests.connect.postgres import Postgres
 from tests.connect.shop import Shop, line_of
 from tests.features.transforms.runners import CommittedReader, Runner
 from tests.shipped.connection import Account
-from tests.shipped.earlier import SEVENTH_RELEASE, program_of
+from tests.shipped.earlier import RELEASED, SEVENTH_RELEASE, program_of
 from tests.shipped.plain_logins import PlainLoginBroker
 from tests.shipped.tenants import admin_of
 from tests.shipped.waiting import until
@@ -264,6 +264,33 @@ def test_runner_without_the_admin_api_says_that_it_cannot_know_the_masks(postgre
     shop = Shop(postgres, broker)
     with shop.streaming():
         has_doubt(shop, "cannot tell whether the broker masks the keys")
+
+
+def runner_of(shop, directory, **options):
+    block = {"connector": "postgres-cdc", "config": shop.postgres.source_config(shop.name, ["orders"])}
+    return Runner(shop.broker, directory, sources={shop.name: block}, **options)
+
+
+@pytest.mark.nightly
+def test_source_in_a_real_runner_notices_a_new_mask_on_keys(shop, admin, tmp_path):
+    with runner_of(shop, tmp_path) as runner:
+        runner.says("the source streams")
+        with broker_mask(admin, shop, when="write"):
+            runner.says("`key: clear`")
+
+
+@pytest.mark.nightly
+def test_source_that_learns_of_its_mask_by_an_upgrade_goes_on_without_a_snapshot(shop, admin, tmp_path):
+    with broker_mask(admin, shop, when="write"):
+        with runner_of(shop, tmp_path / "before", program=program_of(RELEASED, tmp_path)) as runner:
+            runner.says("the source streams")
+            runner.stop()
+        shop.released()
+        shop.sql("insert into orders values (3, 'c')")
+        reader = CommittedReader(shop.broker.connection(), shop.topic)
+        with runner_of(shop, tmp_path / "after") as runner, reader:
+            runner.until(lambda: len(reader.values()) >= 3)
+    assert "snapshot" not in runner.logged()
 
 
 def test_new_mask_of_the_broker_on_keys_stops_only_its_table_until_it_is_removed(shop, admin):

@@ -63,7 +63,11 @@ def run_in_background(stranger, command):
 def wait_until_shown(stranger, block):
     """Repeats a block's one command until it prints what the page shows."""
     [step] = parse_steps(block)
-    until(lambda: matches_shown(step.shown, stranger.tries(step.command).stdout), WAIT_SECONDS_MAX)
+
+    def printed():
+        return stranger.tries(step.command).stdout
+
+    until(lambda: matches_shown(step.shown, printed()), WAIT_SECONDS_MAX, why=printed)
 
 
 def read_section(page, heading):
