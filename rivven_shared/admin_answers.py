@@ -1665,6 +1665,7 @@ class TopicMasks(TypedDict):
     on_read: bool
     keys_on_read: NotRequired[bool]
     on_write: bool
+    keys_on_write: NotRequired[bool]
     on_detection: bool
     write_mask_removed_ms: int | None
     compacted: bool

@@ -95,9 +95,14 @@ class Fingerprint(msgspec.Struct, frozen=True, array_like=True):
     def continued_by(self, now: Fingerprint) -> Fingerprint:
         """Returns the fingerprint of a topic that goes on without a snapshot."""
         entries = [old if new == _NO_COLUMN else new for old, new in self._column_pairs(now)]
+        return replace(self.succeeded_by(now), columns="".join(entries))
+
+    def succeeded_by(self, now: Fingerprint) -> Fingerprint:
+        """Returns `now`, with the broker's last known masks where the broker has not told them."""
+        if self.topic_id != now.topic_id:
+            return now
         return replace(
             now,
-            columns="".join(entries),
             tokens=_best_known(self.tokens, now.tokens),
             detection=_best_known(self.detection, now.detection),
         )

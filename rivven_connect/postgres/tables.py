@@ -367,7 +367,7 @@ class FollowedTables:
             attributes=table.attributes,
             types=type_fingerprints(table.types),
             requests=old.requests if old else [label] if label is not None and lsn else [],
-            fingerprint=now,
+            fingerprint=old.fingerprint.succeeded_by(now) if old and old.fingerprint else now,
         )
         if old and table.key:
             new.flaws |= _flaws_of_topic(old.fingerprint, now, old.flaws)

@@ -19,11 +19,15 @@ from rivven_client.admin.http import AdminApi
 from rivven_client.admin.rest import topic_masks
 from rivven_client.connection import Connection
 from rivven_client.failures import ClientFailed, FailureKind
+from rivven_client.profile import Profile
 
 SOME_TOKENS: Final = "?"
 """The broker stores keys as tokens, but does not say which."""
 
 _ADMIN_API_S: Final = 3.0
+_REFRESH_S: Final = 1.0
+"""The time that one reading spends on masks that it knows already. Each topic takes a request of its own, and
+the stream waits meanwhile."""
 _AFTER_FAILURE_S: Final = 60.0
 _AFTER_DENIAL_S: Final = 600.0
 """The pause before a denied question is asked again. Each denial is an event in the broker's audit trail."""
@@ -72,6 +76,8 @@ class TopicStates:
         self._settings_paused_until: dict[str, float] = {}
         self._masks_paused_until: dict[str, float] = {}
         self._api_paused_until = 0.0
+        self._last_masks: dict[str, TopicMasks] = {}
+        """The oldest answer is first."""
 
     def read(self, topics: Collection[str]) -> dict[str, TopicState]:
         """Raises ClientFailed, also for a topic that does not exist."""
@@ -83,6 +89,7 @@ class TopicStates:
         starts = self._offsets(described, OffsetSpec.earliest())
         ends = self._offsets(described, OffsetSpec.latest())
         expiries = self._expiries(topics)
+        masks = self.recent_masks(topics)
         return {
             name: TopicState(
                 name,
@@ -91,7 +98,7 @@ class TopicStates:
                 starts[name],
                 ends[name],
                 expiries.get(name),
-                self.masks(name),
+                masks[name],
             )
             for name, each in described.items()
         }
@@ -128,6 +135,18 @@ class TopicStates:
                 found[each.name] = _expiry_of({key: entry.value for key, entry in entries.items()})
         return found
 
+    def recent_masks(self, topics: Collection[str]) -> dict[str, TopicMasks]:
+        """Asks about every new topic, and about as many of the others in turn as `_REFRESH_S` allows."""
+        last, wanted = self._last_masks, set(topics)
+        deadline = monotonic() + _REFRESH_S
+        for topic in [each for each in last if each in wanted]:
+            del last[topic]
+            last[topic] = self.masks(topic)
+            if monotonic() >= deadline:
+                break
+        last |= {topic: self.masks(topic) for topic in topics if topic not in last}
+        return {topic: last[topic] for topic in topics}
+
     def masks(self, topic: str) -> TopicMasks:
         """Asks the Admin API, unless it has recently failed or refused."""
         paused_until = max(self._api_paused_until, self._masks_paused_until.get(topic, 0))
@@ -145,22 +164,43 @@ class TopicStates:
             else:
                 self._api_paused_until = monotonic() + _AFTER_FAILURE_S
             return TopicMasks()
-        only_detects = answer["on_detection"] and not tokens
-        detection = answer.get("key_form", SOME_TOKENS) if only_detects else ""
-        keys_on_read = answer.get("keys_on_read", answer["on_read"])  # 0.8.0 does not give it.
-        return TopicMasks(tokens, answer["on_read"], keys_on_read, answer.get("erased", False), detection)
+        # Another user may read other keys. A snapshot then reads the topic unmasked, or not at all.
+        on_read = answer["on_read"] and _is_kafka_user(api, self._connection.profile)
+        keys_on_read = on_read and answer.get("keys_on_read", True)  # 0.8.0 does not give it.
+        erased = answer.get("erased", False)
+        return TopicMasks(tokens, on_read, keys_on_read, erased, _detection_of(answer, tokens))
 
 
-def _tokens_of(api: AdminApi, topic: str, answer: Mapping[str, Any]) -> str:
+def _is_kafka_user(api: AdminApi, profile: Profile) -> bool:
+    """Whether the Admin API answers for the user who reads the topics."""
+    if api.sends_login:
+        return profile.has_one_login
+    return not profile.mechanism and not profile.uses_tls
+
+
+def _tokens_of(api: AdminApi, topic: str, answer: Mapping[str, Any]) -> str | None:
     """Returns `TopicMasks.tokens`. Detection does not count: it changes only single keys, which it finds."""
     form: str | None = answer.get("key_form")  # 0.7.0 does not give it.
     if not answer["on_write"] or form == "":
         return ""
+    if "keys_on_write" in answer:  # 0.8.0 does not give it.
+        return form if answer["keys_on_write"] else ""
     if form is None or answer["on_detection"]:
         columns = topic_masks(api, topic, query={"columns": "true"})["columns"]
-        if columns is not None and not columns["key"]:
+        if columns is None:
+            return None
+        if not columns["key"]:
             return ""
+        if answer["on_read"]:  # The tokens may be those of a mask on read.
+            return None
     return form or SOME_TOKENS
+
+
+def _detection_of(answer: Mapping[str, Any], tokens: str | None) -> str | None:
+    """Returns `TopicMasks.detection`."""
+    if tokens or not answer["on_detection"]:
+        return ""
+    return None if tokens is None else answer.get("key_form", SOME_TOKENS)
 
 
 def _expiry_of(settings: Mapping[str, str]) -> str:

@@ -260,6 +260,22 @@ def test_new_detection_that_may_mask_keys_is_named_until_the_topic_is_replaced(s
         has_no_doubt(shop)
 
 
+@pytest.mark.nightly
+def test_mask_of_all_fields_with_clear_keys_beside_detection_stops_no_table(shop, admin):
+    detection = {"patterns": ["email"], "actions": [{"type": "mask", "severity": "high"}]}
+    mask = {"except": [], "when": "write", "key": "clear"}
+    shop.stream()
+    admin.add_data_rules(
+        [
+            {"name": f"{shop.name}-{kind}", "topics": [shop.topic], "type": kind, "config": config}
+            for kind, config in (("DetectPii", detection), ("MaskField", mask))
+        ]
+    )
+    with shop.streaming():
+        has_doubt(shop, "that it detects")
+        assert not shop.status.stopped_tables
+
+
 def test_runner_without_the_admin_api_says_that_it_cannot_know_the_masks(postgres, broker):
     shop = Shop(postgres, broker)
     with shop.streaming():

@@ -37,6 +37,7 @@ class TopicMasks(BaseModel):
     on_read: bool = Field(description="The caller reads it masked. For an import: it has a mask.")
     keys_on_read: bool = Field(description="One of those masks turns keys into tokens.")
     on_write: bool = Field(description="A mask changes records before they are stored.")
+    keys_on_write: bool = Field(description="One of those masks stores all keys as tokens.")
     on_detection: bool = Field(description="Personal data that is detected is stored masked.")
     write_mask_removed_ms: int | None = Field(
         description="When it last lost a rule that masks on write, as far as the kept revisions tell."
@@ -129,6 +130,7 @@ async def topic_masks(
             isinstance(rule.config, MaskField) and rule.config.key == "token" for rule in on_read or ()
         ),
         on_write=any(isinstance(config, MaskField) for config in configs),
+        keys_on_write=any(isinstance(config, MaskField) and config.key == "token" for config in configs),
         on_detection="mask" in actions,
         write_mask_removed_ms=_find_write_mask_removal(metadata.image, topic),
         compacted=found is not None and running_config(found.configs, metadata.topic_defaults).compacted,
