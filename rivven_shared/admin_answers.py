@@ -1665,7 +1665,6 @@ class TopicMasks(TypedDict):
     on_read: bool
     keys_on_read: NotRequired[bool]
     on_write: bool
-    keys_on_write: NotRequired[bool]
     on_detection: bool
     write_mask_removed_ms: int | None
     compacted: bool
@@ -1673,6 +1672,7 @@ class TopicMasks(TypedDict):
     erasable: bool
     untrimmed_since_ms: int | None
     key_form: NotRequired[str]
+    key_form_of_masks: NotRequired[str]
     columns: NotRequired[MaskedColumns | None]
 
 

@@ -499,6 +499,8 @@ class Capture:
             _log.warning(
                 f"{topic} is a new topic, so sinks of the old one may keep rows that {table.name} has lost"
             )
+        if not past.tokens:  # That may be an old answer, and deletes would miss their keys under a new mask.
+            past = past._replace(tokens=self._outbox.topic_states.masks(topic).tokens)
         flaws = snapshot.sweep(table, writer, past, sent)
         # Ask only now, because records may have expired while they were read.
         if self._outbox.topic_states.read([topic])[topic].has_lost_records(past.offsets):

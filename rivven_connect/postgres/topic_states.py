@@ -43,8 +43,8 @@ class TopicMasks(NamedTuple):
     erased: bool = False
     """Whether an erasure order may have removed single records."""
     detection: str | None = None
-    """Empty unless the broker stores only the keys in which it detects personal data as tokens. Then it
-    differs when those do."""
+    """Empty unless the broker stores the keys in which it detects personal data as tokens. Then it differs
+    when those do."""
 
 
 class TopicState(NamedTuple):
@@ -164,11 +164,11 @@ class TopicStates:
             else:
                 self._api_paused_until = monotonic() + _AFTER_FAILURE_S
             return TopicMasks()
-        # Another user may read other keys. A snapshot then reads the topic unmasked, or not at all.
-        on_read = answer["on_read"] and _is_kafka_user(api, self._connection.profile)
-        keys_on_read = on_read and answer.get("keys_on_read", True)  # 0.8.0 does not give it.
-        erased = answer.get("erased", False)
-        return TopicMasks(tokens, on_read, keys_on_read, erased, _detection_of(answer, tokens))
+        detection = answer.get("key_form", SOME_TOKENS) if answer["on_detection"] else ""
+        # 0.8.0 does not say whether keys are read clear, and another user may read other keys.
+        are_keys_clear = answer.get("keys_on_read") is False and _is_kafka_user(api, self._connection.profile)
+        keys_on_read = answer["on_read"] and not are_keys_clear
+        return TopicMasks(tokens, answer["on_read"], keys_on_read, answer.get("erased", False), detection)
 
 
 def _is_kafka_user(api: AdminApi, profile: Profile) -> bool:
@@ -183,24 +183,16 @@ def _tokens_of(api: AdminApi, topic: str, answer: Mapping[str, Any]) -> str | No
     form: str | None = answer.get("key_form")  # 0.7.0 does not give it.
     if not answer["on_write"] or form == "":
         return ""
-    if "keys_on_write" in answer:  # 0.8.0 does not give it.
-        return form if answer["keys_on_write"] else ""
-    if form is None or answer["on_detection"]:
-        columns = topic_masks(api, topic, query={"columns": "true"})["columns"]
-        if columns is None:
-            return None
-        if not columns["key"]:
-            return ""
-        if answer["on_read"]:  # The tokens may be those of a mask on read.
-            return None
-    return form or SOME_TOKENS
-
-
-def _detection_of(answer: Mapping[str, Any], tokens: str | None) -> str | None:
-    """Returns `TopicMasks.detection`."""
-    if tokens or not answer["on_detection"]:
+    if "key_form_of_masks" in answer:  # 0.8.0 does not give it.
+        return str(answer["key_form_of_masks"])
+    if form is not None and not answer["on_detection"]:
+        return form
+    columns = topic_masks(api, topic, query={"columns": "true"})["columns"]
+    if columns is None:
+        return None
+    if not columns["key"]:
         return ""
-    return None if tokens is None else answer.get("key_form", SOME_TOKENS)
+    return None if answer["on_read"] else SOME_TOKENS  # The tokens may be those of a mask on read.
 
 
 def _expiry_of(settings: Mapping[str, str]) -> str:

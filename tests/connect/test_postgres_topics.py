@@ -13,6 +13,7 @@ from rivven_client.profile import Profile
 from rivven_connect.config import SourceEntry, section
 from rivven_connect.postgres import capture, stopped_tables
 from rivven_connect.postgres.dry_run import check_source
+from rivven_connect.postgres.topic_states import TopicMasks, TopicStates
 from tests.conformance.client import Client
 from tests.connect.postgres import Postgres
 from tests.connect.shop import Shop, line_of
@@ -274,6 +275,24 @@ def test_mask_of_all_fields_with_clear_keys_beside_detection_stops_no_table(shop
     with shop.streaming():
         has_doubt(shop, "that it detects")
         assert not shop.status.stopped_tables
+
+
+@pytest.mark.nightly
+def test_new_detection_beside_an_unchanged_mask_of_keys_stops_no_table(shop, admin):
+    config = {"patterns": ["email"], "actions": [{"type": "mask", "severity": "high"}]}
+    rule = {"name": f"{shop.name}-pii", "topics": [shop.topic], "type": "DetectPii", "config": config}
+    with broker_mask(admin, shop, when="write"), shop.streaming():
+        admin.add_data_rules([rule])
+        has_doubt(shop, "that it detects")
+        assert not shop.status.stopped_tables
+
+
+@pytest.mark.nightly
+def test_snapshot_finds_a_mask_of_keys_that_is_newer_than_its_last_answer(shop, admin, monkeypatch):
+    shop.stream()
+    monkeypatch.setattr(TopicStates, "recent_masks", lambda _, topics: dict.fromkeys(topics, TopicMasks("")))
+    with broker_mask(admin, shop, when="write"):
+        assert "`key: clear`" in shop.refusal(resnapshot={"orders": 1})
 
 
 def test_runner_without_the_admin_api_says_that_it_cannot_know_the_masks(postgres, broker):

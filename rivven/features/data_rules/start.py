@@ -141,24 +141,28 @@ class DataRulesFeature:
             return []
         return await self.change_review(call).review_new_secret(self._local_rules)
 
-    async def identify_key_form(self, topic: str) -> str:
-        """Returns a text that changes whenever a topic stores keys in another form.
+    async def identify_key_form(self, topic: str) -> tuple[str, str]:
+        """Returns two texts that change whenever a topic stores keys in another form: one for all rules, and
+        one for the masks without detection.
 
-        `topic` is the stored name. The text is empty while keys are stored as they were sent.
+        `topic` is the stored name. A text is empty while keys are stored as they were sent.
         """
         from rivven.features.data_rules.plan_builder import owning_namespace, topic_schema_registry
-        from rivven.features.data_rules.stored_keys import digest_key_form, stores_tokens_as_keys
+        from rivven.features.data_rules.stored_keys import digest_key_form, key_masks, stores_tokens_as_keys
 
         rules = self.of(topic)
         if rules is None or not stores_tokens_as_keys(rules.on_write):
-            return ""
+            return "", ""
         with suppress(RivvenError):  # A node that lacks the secret still knows its digest.
             await self.secret.get()  # Otherwise the first record would make the secret, and change the text.
         image = self._s.metadata.image
         name = strip_namespace_prefix(topic) if owning_namespace(image, topic) else topic
         # The secret's digest keeps readers from testing guesses of the rules.
         salt = f"{self.secret.agreed} {topic}"
-        return digest_key_form(name, rules.on_write, topic_schema_registry(image, topic), salt)
+        registry = topic_schema_registry(image, topic)
+        masks = [rule for rule in rules.on_write if key_masks([rule])]
+        of_masks = digest_key_form(name, masks, registry, salt) if masks else ""
+        return digest_key_form(name, rules.on_write, registry, salt), of_masks
 
     def _has_masks(self, realm: str) -> bool:
         image = self._s.metadata.image

@@ -37,7 +37,6 @@ class TopicMasks(BaseModel):
     on_read: bool = Field(description="The caller reads it masked. For an import: it has a mask.")
     keys_on_read: bool = Field(description="One of those masks turns keys into tokens.")
     on_write: bool = Field(description="A mask changes records before they are stored.")
-    keys_on_write: bool = Field(description="One of those masks stores all keys as tokens.")
     on_detection: bool = Field(description="Personal data that is detected is stored masked.")
     write_mask_removed_ms: int | None = Field(
         description="When it last lost a rule that masks on write, as far as the kept revisions tell."
@@ -53,6 +52,7 @@ class TopicMasks(BaseModel):
         description="It changes when keys are stored as other tokens than before. Empty if they are stored as"
         " they were sent, and for an import.",
     )
+    key_form_of_masks: str = Field(default="", description="As `key_form`, but detection does not count.")
     columns: MaskedColumns | None = Field(
         default=None, description="If asked for and known. An import has none."
     )
@@ -130,7 +130,6 @@ async def topic_masks(
             isinstance(rule.config, MaskField) and rule.config.key == "token" for rule in on_read or ()
         ),
         on_write=any(isinstance(config, MaskField) for config in configs),
-        keys_on_write=any(isinstance(config, MaskField) and config.key == "token" for config in configs),
         on_detection="mask" in actions,
         write_mask_removed_ms=_find_write_mask_removal(metadata.image, topic),
         compacted=found is not None and running_config(found.configs, metadata.topic_defaults).compacted,
@@ -143,12 +142,12 @@ async def topic_masks(
 def routes(
     services: AdminServices,
     rules_of: Callable[[str], TopicDataRules | None],
-    identify_key_form: Callable[[str], Awaitable[str]],
+    identify_key_form: Callable[[str], Awaitable[tuple[str, str]]],
 ) -> list[AnyRoute]:
     async def masks(call: AdminRequest[object, MasksQuery]) -> TopicMasks:
         found = await topic_masks(services, rules_of, call, call.path["topic"], call.query.columns)
         if call.owns(stored := call.stored_topic(call.path["topic"])):
-            found.key_form = await identify_key_form(stored)
+            found.key_form, found.key_form_of_masks = await identify_key_form(stored)
         return found
 
     needs = Permission(Operation.READ, ResourceType.TOPIC, "{topic}")
