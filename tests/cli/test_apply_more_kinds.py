@@ -106,7 +106,7 @@ def test_apply_command_creates_a_user_with_the_declared_scram_iterations_and_rol
 @pytest.mark.nightly
 def test_apply_command_compares_a_new_retention_with_the_broker_default(broker):
     def warns(config):
-        return "may lose" in run(broker, {"topics": [{"name": "kept", "config": config}]})
+        return "keeps less" in run(broker, {"topics": [{"name": "kept", "config": config}]})
 
     steps = [{"retention.ms": "1d"}, {}, {"retention.ms": "30d", "cleanup.policy": "delete"}, {}]
     assert [*map(warns, steps)] == [False, False, False, True]

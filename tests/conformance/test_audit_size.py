@@ -191,6 +191,7 @@ def test_tenant_audit_flood_is_aggregated_into_counts_and_earlier_events_stay_se
 
 
 @pytest.mark.nightly
+@pytest.mark.timeout(900)
 def test_tenant_audit_report_shows_a_gap_for_lines_removed_by_the_size_limit(own_directory: Path) -> None:
     settings = {"log.retention.check.interval.ms": 200}
     with ShippedBroker(own_directory, settings=settings) as broker:

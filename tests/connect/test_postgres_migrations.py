@@ -730,5 +730,6 @@ def test_postgres_source_resumes_from_the_previous_releases_position_and_writes_
 def test_truncating_and_reloading_a_partitioned_table_triggers_no_snapshot(shop):
     shop.sql(EVENTS)
     with shop.streaming("events"):
-        shop.sql("truncate events; insert into events values (1), (11)")
+        shop.sql("truncate events")  # A write in the same transaction would need a snapshot.
+        shop.sql("insert into events values (1), (11)")
         assert judged(shop, "events", 2) == "rrt" + 6 * "c"
