@@ -8,6 +8,7 @@ finding; so is a value that does not survive being written and parsed again.
 
 from __future__ import annotations
 
+import inspect
 import sys
 from collections.abc import Callable
 from pathlib import Path
@@ -151,8 +152,8 @@ def main() -> None:
                 and hasattr(value, "__code__")
             ):
                 setattr(module, name, atheris.instrument_func(value))
-    for name in ("bytes_received", "_split_frames", "_start_frame", "_grow", "_checked_size", "complete"):
-        setattr(ProtocolCore, name, atheris.instrument_func(getattr(ProtocolCore, name)))
+    for name, method in inspect.getmembers(ProtocolCore, inspect.isfunction):
+        setattr(ProtocolCore, name, atheris.instrument_func(method))
     atheris.Setup(sys.argv, exercise)
     atheris.Fuzz()
 
