@@ -64,7 +64,8 @@ def test_documented_commands_turn_tiered_storage_on_and_off_for_a_topic(broker, 
         assert (row["start"], row["local"], row["end"]) == (0, 1, 1)
         types(broker, stop_uploads)
         assert client.list_offset("readings", EARLIEST).offset == 0
-        types(broker, turn_off)
+        done = rivven_as(broker, None, *shlex.split(turn_off)[1:])
+        assert done.returncode == 0 and "readings may lose up to 1 record" in done.stderr
         broker.until(lambda: client.list_offset("readings", EARLIEST).offset == 1)
     broker.until(lambda: not seaweed.keys(folder))
 
