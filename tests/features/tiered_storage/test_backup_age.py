@@ -33,6 +33,33 @@ ROWS = list(enumerate(ORDERS))
 TIERED = {"remote.storage.enable": "true", "segment.bytes": "10000"}
 LEFT = "the backup may lack"
 
+LOSE_LAST_RACE = """
+from rivven.features.tiered_storage.backup.object_format import snapshot_key
+from rivven.features.tiered_storage.backup.writer import BackupWriter
+from rivven.remote.bucket import Conflict
+
+stop = BackupWriter.stop
+
+async def stop_with_a_conflict(writer, seconds):
+    put_if = writer._store.put_if
+
+    async def conflict_once(key, content, etag):
+        if key != snapshot_key(0):
+            return await put_if(key, content, etag)
+        writer._store.put_if = put_if
+        print("the race is lost", flush=True)
+        if {is_current}:
+            await put_if(key, content, etag)
+        raise Conflict(key)
+
+    writer._store.put_if = conflict_once
+    writer.upload_all_again()
+    await stop(writer, seconds)
+
+BackupWriter.stop = stop_with_a_conflict
+"""
+"""The last upload of the metadata meets a snapshot that is current or older, as when nodes stop together."""
+
 
 @contextmanager
 def throttling_proxy(seaweed, refused):
@@ -189,3 +216,18 @@ def test_restore_after_a_clean_cluster_stop_loses_no_records(seaweed, tmp_path, 
         with admin_of(cluster[1]) as admin:
             assert "last" in [topic.name for topic in admin.topics()]
             assert [each.committed for each in admin.group("billing").offsets] == [40]
+
+
+@pytest.mark.parametrize("is_current", [True, False])
+def test_stopping_node_repeats_an_upload_of_the_metadata_after_a_conflict(seaweed, tmp_path, is_current):
+    extra = backed_up(seaweed.settings(backup=True, backup_interval=600))
+    node = ShippedBroker(tmp_path / "node", settings=FEW_PARTITIONS, extra=extra)
+    with node.patch(LOSE_LAST_RACE.format(is_current=is_current)):
+        wait_for_backup(node)
+        with admin_of(node) as admin:
+            admin.create_topic("last", partitions=1)
+        assert node.stop() == 0
+        assert "the race is lost" in node.logged() and LEFT not in node.logged()
+        come_back(node, tmp_path)
+        with admin_of(node) as admin:
+            assert "last" in [topic.name for topic in admin.topics()]

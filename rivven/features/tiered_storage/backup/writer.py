@@ -69,6 +69,7 @@ ADMISSION_POLL_SECONDS: Final = 0.1
 CLEANING_SECONDS: Final = 600
 RENEWAL_SECONDS: Final = 3_600
 """The interval at which unchanged objects are uploaded again, in case they were deleted or altered."""
+LAST_UPLOAD_ATTEMPTS: Final = 3
 NAMED_MAX: Final = 10
 """The most partitions that the shutdown warning lists as not uploaded."""
 _SUBJECT: Final = "the backup"
@@ -247,7 +248,10 @@ class BackupWriter:
                 self._renewed_at = now
                 self.upload_all_again()
             self._refresh_directory_users()
-            await self.upload(with_metadata=True, stopping=stopped)
+            if stopped:
+                await self._upload_last_changes()
+            else:
+                await self.upload(with_metadata=True)
             if self._saved_changes == self._changes:
                 self._saved_ms = began_ms
             self._store.faults.clear(_SUBJECT)
@@ -273,6 +277,16 @@ class BackupWriter:
                 await self._upload_heartbeat(stopped, led_ms)
                 if self._is_controller and not (failed or stopped) and self._is_cleaning_due():
                     await self._delete_outdated_objects()
+
+    async def _upload_last_changes(self) -> None:
+        """Nodes that stop together race for the snapshot, and no later round repeats the loser's upload."""
+        changes = self._changes
+        for _ in range(LAST_UPLOAD_ATTEMPTS):
+            with suppress(Conflict):
+                await self.upload(with_metadata=True, stopping=True)
+                if self._saved_changes >= changes:
+                    return
+        raise Conflict("other writes have conflicted with every attempt at the last upload")
 
     async def _claim_bucket(self) -> None:
         await self._store.claim(self._metadata.image.cluster_id, self._generation)
