@@ -43,16 +43,17 @@ stop = BackupWriter.stop
 async def stop_with_a_conflict(writer, seconds):
     put_if = writer._store.put_if
 
-    async def conflict_once(key, content, etag):
+    async def conflict(key, content, etag):
         if key != snapshot_key(0):
             return await put_if(key, content, etag)
-        writer._store.put_if = put_if
+        if {once}:
+            writer._store.put_if = put_if
         print("the race is lost", flush=True)
         if {is_current}:
             await put_if(key, content, etag)
         raise Conflict(key)
 
-    writer._store.put_if = conflict_once
+    writer._store.put_if = conflict
     writer.upload_all_again()
     await stop(writer, seconds)
 
@@ -222,7 +223,7 @@ def test_restore_after_a_clean_cluster_stop_loses_no_records(seaweed, tmp_path, 
 def test_stopping_node_repeats_an_upload_of_the_metadata_after_a_conflict(seaweed, tmp_path, is_current):
     extra = backed_up(seaweed.settings(backup=True, backup_interval=600))
     node = ShippedBroker(tmp_path / "node", settings=FEW_PARTITIONS, extra=extra)
-    with node.patch(LOSE_LAST_RACE.format(is_current=is_current)):
+    with node.patch(LOSE_LAST_RACE.format(is_current=is_current, once=True)):
         wait_for_backup(node)
         with admin_of(node) as admin:
             admin.create_topic("last", partitions=1)
@@ -231,3 +232,12 @@ def test_stopping_node_repeats_an_upload_of_the_metadata_after_a_conflict(seawee
         come_back(node, tmp_path)
         with admin_of(node) as admin:
             assert "last" in [topic.name for topic in admin.topics()]
+
+
+def test_stopping_node_warns_if_every_upload_of_the_metadata_conflicts(seaweed, tmp_path):
+    extra = backed_up(seaweed.settings(backup=True, backup_interval=600))
+    node = ShippedBroker(tmp_path, settings=FEW_PARTITIONS, extra=extra)
+    with node.patch(LOSE_LAST_RACE.format(is_current=False, once=False)):
+        wait_for_backup(node)
+        assert node.stop() == 0
+        assert f"{LEFT} the last changes of the metadata" in node.logged()
