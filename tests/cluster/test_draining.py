@@ -39,8 +39,11 @@ def test_drain_is_undone_and_the_dead_target_of_a_rebalance_is_drained(site):
     site.types("rivven cluster rebalance --yes --throttle 1 --within 3s", code=15)
     assert "still under way" in site.types("rivven cluster rebalance --dry-run")
     site.lose(4)
-    site.types("rivven cluster drain 4 --within 60s\nrivven cluster remove 4 --yes")
-    assert all(sorted(each) == [1, 2, 3] for each in replicas(site, "large"))
+    site.types("rivven cluster drain 4 --no-wait")
+    until(lambda: all(sorted(each) == [1, 2, 3] for each in replicas(site, "large")))
+    # A small partition may have reached node 4 before an undo. If the rebalance then gave it another new
+    # replica, that copy goes on at the rebalance's rate.
+    site.types("rivven cluster drain 4 --throttle 1MiB --within 60s\nrivven cluster remove 4 --yes")
     site.types("rivven cluster status --wait")
     site.check_records()
 
