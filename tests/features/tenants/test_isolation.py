@@ -17,7 +17,14 @@ from rivven.protocol.messages import CreateDelegationTokenResponse
 from tests.features.tenants.isolation.aims import CANARY, betrayals
 from tests.features.tenants.isolation.guards import GUARDS
 from tests.features.tenants.isolation.kafka import comparable
-from tests.features.tenants.isolation.world import Pair, answers_alone, broker_for, findings, never_succeeded
+from tests.features.tenants.isolation.world import (
+    Pair,
+    World,
+    answers_alone,
+    broker_for,
+    findings,
+    never_succeeded,
+)
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(1200)]
 
@@ -62,6 +69,17 @@ def test_tenant_gets_the_same_responses_with_or_without_another_tenant_and_does_
         assert not never_succeeded(alone), (
             "Give these what they need in route_cases.py, kafka.py or party.py."
         )
+
+
+@pytest.mark.cluster
+def test_findings_name_the_partitions_of_a_tenant_only_to_a_reader_who_may_alter_the_cluster(worlds):
+    pair = Pair("", "readonly", "acme/prod", moving=True)
+    with broker_for(pair, worlds) as broker, closing(World(broker, pair, alone=False)) as world:
+        of_operator, of_reader = (
+            party.fetch("GET", "/v1/findings", None).text.decode() for party in (world.keeper, world.observer)
+        )
+    assert "MOVES_STALLED" in of_operator and "@acme/" in of_operator
+    assert "MOVES_STALLED" in of_reader and "acme" not in of_reader and CANARY not in of_reader
 
 
 def test_isolation_check_ignores_a_tenant_prefix_in_random_bytes_but_finds_the_canary():

@@ -188,6 +188,9 @@ _CHANCE = re.compile(
 _MEASURED = re.compile(r"request|seconds|fetched|storage|connections|groups|transactional_ids")
 """Figures of usage that count time or repeated requests, or that are measured once a second."""
 
+_TIMED_FINDINGS = ("DISK_KEEPS_UP", "NEXT_EXPIRY")
+"""Their texts have the duration of a node's syncs, and the minute in which its certificate expires."""
+
 _TOLD_TO_THE_OPERATOR = "the revocation holds only outside tenants"
 """An operator who revokes a JWT learns which tenants trust its issuer, because these must revoke it too."""
 
@@ -200,7 +203,7 @@ def comparable(value):
         if value.keys() in ({"records", "cursor"}, {"error_code", "message", "cursor"}):
             cursor = decode_cursor(value["cursor"])._replace(topic_id=None, valid_ms=0)
             value = value | {"cursor": repr(cursor)}
-        if value.get("code") == "DISK_KEEPS_UP":  # Only the root gets it, and it times the node's syncs.
+        if value.get("code") in _TIMED_FINDINGS:
             value = value | {"text": None}
         if any(each.startswith(_TOLD_TO_THE_OPERATOR) for each in value.get("left_out") or ()):
             value = {key: inner for key, inner in value.items() if key != "left_out"}

@@ -23,6 +23,7 @@ _OWNERS_APIS = (
 )
 """These change a topic, so an import gives no right to them."""
 _LOGINS = (K.SASL_HANDSHAKE, K.SASL_AUTHENTICATE)
+_OF_PARTITIONS = ("CLUSTER_SETTLING", "MOVES_STALLED", "TOO_FEW_REPLICAS")
 _IN_USE = "data transactions groups"
 _SPOILS = {
     "/transform|/wasm/": "transform",
@@ -87,10 +88,18 @@ class Sweep:
                 yield from self._route(route)
                 if not route.operators:
                     self._tidy(route.key)
-        for place, answer in self.party.view(self.keeper.ids).items():
+        for place, content in self.party.view(self.keeper.ids).items():
+            answer = self._without_cluster_status(place[0], content)
             yield Seen(
                 "the view at the end", str(place), self.party.steady(answer, place[0]), repr(answer), False
             )
+
+    def _without_cluster_status(self, what, content):
+        """These findings repeat `GET /v1/cluster`, which names tenants' partitions to an operator."""
+        if self.rank != "operator" or what != "GET /v1/findings" or "findings" not in content:
+            return content
+        others = [each for each in content["findings"] if each["code"] not in _OF_PARTITIONS]
+        return content | {"findings": others}
 
     def _tidy(self, after):
         for name in (GUESSED, f"{GUESSED}-changelog"):
@@ -192,6 +201,7 @@ class Sweep:
             sent.add(key)
             answer = self.party.fetch(route.row.method, url, body)
             succeeded, content = answer.status < 300, routes.content_of(answer)
+            content = self._without_cluster_status(route.key, content)
             unsteady = route.shows_a_trail or (not own and route.operators) or aim.label == _INTERNAL
             writes_for_others = aim.label in (_IMPORTED, _INTERNAL) and not route.reads
             yield Seen(
