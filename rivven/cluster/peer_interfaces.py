@@ -134,6 +134,11 @@ class Links(Protocol):
         """Non-secret ids of the cluster secrets that this node accepts. It logs in with the first secret."""
         ...
 
+    @property
+    def certificate_expiring(self) -> bool:
+        """Whether this node's certificate has expired, or is about to. New connections fail after that."""
+        ...
+
     def derived_keys(self, purpose: bytes) -> dict[str, bytes]:
         """Derives a 32-byte key for `purpose` from each cluster secret, in the order of `secret_ids`."""
         ...

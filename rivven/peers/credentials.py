@@ -31,7 +31,7 @@ from rivven.peers.certificates import Certificates, derived_certificates, other_
 from rivven.peers.secret import Secret, read_secrets
 from rivven.peers.tls_setup import Securing
 from rivven.tls.certificate_settings import NODE, NODES
-from rivven.tls.expiry_entries import certificate_expiries
+from rivven.tls.expiry_entries import certificate_expiries, dated_certificates
 from rivven.tls.material import REREAD_S
 
 _log = logging.getLogger("rivven.peers")
@@ -64,6 +64,7 @@ class PeerCredentials:
         self.trusted: frozenset[str | bytes] = frozenset([*accepted, *self.given_authorities])
         tls = given or derived_certificates(accepted.values(), node_id, key)
         self.certificate = tls.pair.chain[0]
+        self.expires_ms = min(each.end_ms for each in dated_certificates(tls.pair.chain))
         self.server = Securing(tls, server_side=True, with_rustls=with_rustls)
         self.client = Securing(tls, server_side=False, with_rustls=with_rustls)
 

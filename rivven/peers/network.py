@@ -46,6 +46,13 @@ _LANES: Final = {Call.STEP: 1, Call.HEARTBEAT: 1, Call.FETCH: 2, Call.SNAPSHOT: 
 heartbeats get their own, so that they do not wait behind large frames.
 """
 
+EXPIRING_SECONDS: Final = 60
+"""How long before its expiry a node's certificate counts as expiring, so that a controller hands over.
+
+The node must still connect to the successor, which the regular health checks make it do within 30 seconds.
+Short-lived certificates are usually renewed earlier.
+"""
+
 _log = logging.getLogger("rivven.peers")
 
 
@@ -117,6 +124,12 @@ class PeerNetwork:
     @property
     def secret_ids(self) -> tuple[str, ...]:
         return tuple(self._credentials.secrets)
+
+    @property
+    def certificate_expiring(self) -> bool:
+        # TLS checks dates by the machine's own clock, and not by the agreed one.
+        left_ms = self._credentials.current.expires_ms - self._clock.own.now_ms()
+        return left_ms <= EXPIRING_SECONDS * 1000
 
     @property
     def dropped_secret_ids(self) -> tuple[str, ...]:

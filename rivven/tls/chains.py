@@ -23,9 +23,9 @@ def chain_problem(chain: Sequence[bytes], now_ms: int) -> str | None:
         for number, der in enumerate(chain, 1):
             begin, end = validity(der)
             if now >= end:
-                return f"certificate {number} ended at {end:%Y-%m-%dT%H:%M:%SZ}"
+                return f"certificate {number} expired at {end:%Y-%m-%dT%H:%M:%SZ}"
             if now < begin:
-                return f"certificate {number} begins at {begin:%Y-%m-%dT%H:%M:%SZ}"
+                return f"certificate {number} is not valid before {begin:%Y-%m-%dT%H:%M:%SZ}"
     except MalformedCertificate as error:
         return str(error)
     return _order_problem(chain) if len(chain) > 1 else None

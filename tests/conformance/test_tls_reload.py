@@ -208,7 +208,7 @@ def test_broken_certificate_and_key_pair_keeps_the_old_one_and_raises_an_alarm(
         reason = "has no END line"
     else:
         world.show(world.root.issue(seconds=-5.0))
-        reason = "certificate 1 ended at"
+        reason = "certificate 1 expired at"
     line = log.wait_for("the previous version stays in use")
     assert reason in line
     assert str(world.tls) in line

@@ -80,6 +80,7 @@ class NodeHeartbeat(Struct, frozen=True):
 
     The sender does not count the partitions still to load instead, because it may not know of them yet.
     """
+    certificate_expiring: bool = False
 
 
 class HeartbeatAnswer(Struct, frozen=True):
@@ -203,6 +204,7 @@ class Heartbeats:
             sync_delay,
             self._clock.state(),
             shards_settled,
+            self._links.certificate_expiring,
         )
         # A sole voter also sends to the learners, so that another node remembers its counter.
         nodes = voters.union(map(node_of, status.learners)) if voters == {self._node_id} else voters

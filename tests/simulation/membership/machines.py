@@ -114,6 +114,7 @@ class Links:
     """Stands in for `PeerNetwork`. As there, both ends judge a peer at the login and at `recheck`."""
 
     secret_ids = ("secret",)
+    certificate_expiring = False
 
     def __init__(self, *_):
         self.process = CURRENT.get()

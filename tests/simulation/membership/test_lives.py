@@ -484,3 +484,54 @@ async def test_controller_with_a_full_disk_resigns_only_in_favour_of_a_node_with
     await world.until(lambda: world.leader is second, "the handover", 20)
     await world.create(second)
     assert world.acknowledged
+
+
+@simulated
+async def test_stopping_controller_hands_over_to_a_voter_whose_certificate_is_valid(world):
+    hosts = await world.grow(3)
+    for choice in (0, 1, 1, 0):
+        stopping = world.leader
+        others = [host for host in hosts if host is not stopping]
+        expired = others.pop(choice)
+        expired.process.cluster.links.certificate_expiring = True
+        await world.wait(1)
+        await stopping.stop()
+        assert [world.leader] == others
+        expired.process.cluster.links.certificate_expiring = False
+        stopping.start()
+        await world.until(world.is_whole)
+
+
+@simulated
+async def test_stopping_controller_still_hands_over_if_all_certificates_have_expired(world):
+    first, *others = await world.grow(3)
+    for host in others:
+        host.process.cluster.links.certificate_expiring = True
+    await world.wait(1)
+    await first.stop()
+    assert world.leader in others
+
+
+@simulated
+async def test_controller_resigns_if_only_its_own_certificate_expires_and_a_voter_has_free_space(world):
+    def expire(host, expiring=True):
+        host.process.cluster.links.certificate_expiring = expiring
+
+    def fill(host, full=True):
+        host.disk.capacity_bytes = host.disk._used_bytes + (1 << 20 if full else 1 << 40)
+
+    first, second, third = await world.grow(3)
+    term = first.log.member.term
+    expire(second)
+    await world.wait(1)
+    expire(first)
+    await world.wait(20)
+    fill(second), fill(third)
+    await world.wait(3)
+    expire(second, False)
+    await world.wait(20)
+    assert world.leader is first and first.log.member.term == term
+    fill(third, False)
+    await world.until(lambda: world.leader is third, "the handover", 20)
+    await world.create(first)
+    assert world.acknowledged

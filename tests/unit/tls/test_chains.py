@@ -20,16 +20,16 @@ def test_certificate_chain_expires_with_its_earliest_certificate() -> None:
     (entry,) = certificate_expiries("certificate", "a.cert_path", chain, "")
     assert entry.subject == "CN=middle" and abs(entry.ends_at_ms - now_ms(2 * DAY_S)) < 10_000
     assert chain_problem(chain, now_ms()) is None
-    assert "certificate 2 ended at" in (chain_problem(chain, now_ms(3 * DAY_S)) or "")
+    assert "certificate 2 expired at" in (chain_problem(chain, now_ms(3 * DAY_S)) or "")
     assert certificate_expiries("certificate", "a.cert_path", [b"no certificate"], "") == []
     assert chain_problem([b"no certificate"], 0) is not None
 
 
 def test_chain_check_reports_certificates_that_are_expired_or_not_yet_valid() -> None:
     leaf = Authority().issue(begin=DAY_S)
-    assert "certificate 1 begins at" in (chain_problem(leaf.ders, now_ms()) or "")
+    assert "certificate 1 is not valid before" in (chain_problem(leaf.ders, now_ms()) or "")
     assert chain_problem(leaf.ders, now_ms(2 * DAY_S)) is None
-    assert "certificate 1 ended at" in (chain_problem(leaf.ders, now_ms(6 * DAY_S)) or "")
+    assert "certificate 1 expired at" in (chain_problem(leaf.ders, now_ms(6 * DAY_S)) or "")
 
 
 def test_certificate_chain_check_reports_a_certificate_that_is_not_part_of_the_chain() -> None:

@@ -143,8 +143,8 @@ def test_tls_verify_needs_the_admin_certificate_to_cover_some_host_name(shop: Wo
     [
         (0, 90, OK, ""),
         (70, 90, WARNING, "valid until"),
-        (91, 90, PROBLEM, "certificate 1 ended at"),
-        (-2, 90, PROBLEM, "certificate 1 begins at"),
+        (91, 90, PROBLEM, "certificate 1 expired at"),
+        (-2, 90, PROBLEM, "certificate 1 is not valid before"),
     ],
 )
 def test_tls_verify_reports_certificates_by_their_validity_dates(

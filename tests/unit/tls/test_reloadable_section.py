@@ -117,8 +117,11 @@ def broken_pairs() -> dict[str, tuple[Callable[[World], object], str]]:
             "holds no PEM certificate",
         ),
         "no file": (lambda world: (world.directory / "leaf.key").unlink(), "No such file or directory"),
-        "ended": (write("leaf", lambda world: world.root.issue(seconds=-60.0)), "certificate 1 ended at"),
-        "not yet": (write("leaf", lambda world: world.root.issue(begin=DAY_S)), "certificate 1 begins at"),
+        "ended": (write("leaf", lambda world: world.root.issue(seconds=-60.0)), "certificate 1 expired at"),
+        "not yet": (
+            write("leaf", lambda world: world.root.issue(begin=DAY_S)),
+            "certificate 1 is not valid before",
+        ),
         "a chain of strangers": (
             write(
                 "leaf",
