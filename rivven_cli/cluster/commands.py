@@ -11,7 +11,7 @@ from rivven_cli.cluster.audit_trails import remaining_trails_text, save_option, 
 from rivven_cli.cluster.clocks import trust_clock
 from rivven_cli.cluster.local_commands import dev, join, recover
 from rivven_cli.cluster.racks import warn_of_lost_racks
-from rivven_cli.cluster.rebalance import rebalance, throttle_option
+from rivven_cli.cluster.rebalance import explain_running_moves, rebalance, throttle_option
 from rivven_cli.cluster.restarts import check_restart
 from rivven_cli.cluster.secrets import advice_for_removal, check_secret, prepare_secret, rotate_shared, secret
 from rivven_cli.cluster.settings import alter
@@ -196,7 +196,7 @@ def _describe_cancelled_drain(session: CliSession, before: ClusterInfo, node: in
 
 def _wait_until_empty(session: CliSession, node: int, copies: int, within: float | None) -> None:
     with Progress("replicas moved") as progress:
-        for found in poll_status(session, within):
+        for found in poll_status(session, within, explain_running_moves):
             own = _with_sibling_replicas(found, node)
             progress.update(max(0, copies - own["copies"]), copies)
             if not own["draining"]:

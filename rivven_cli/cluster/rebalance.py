@@ -107,6 +107,22 @@ def rebalance(
     return Exit.REFUSED if left else Exit.OK
 
 
+def explain_running_moves(found: ClusterInfo) -> tuple[str, str] | None:
+    """Returns a reason to wait and a hint for `poll_status`, if moves are running and none is stalled.
+
+    A node that is down is then not the cause, although it is the most urgent finding.
+    """
+    moving, stalled = found.get("moving"), found.get("stalled")
+    if not (found["quorum"] and moving and moving["count"]):
+        return None
+    if stalled is None or stalled["count"]:  # An older broker does not report stalled moves.
+        return None
+    return (
+        f"partitions whose new replicas are still being copied: {format_count(**moving)}",
+        "if a throttle slows the copies, run this command again with a higher --throttle, or 0 for no limit",
+    )
+
+
 def _describe_outcome(plan: list[PlannedMove], running: int, left: list[str], *, dry_run: bool) -> str:
     """Describes a rebalance. `running` is the number of moves that were under way before it."""
     planned = set(map(_partition_name, plan))
@@ -169,7 +185,7 @@ class _Rebalance:
         finished, also of those that were moving before.
         """
         with Progress("partitions moved") as progress:
-            for found in poll_status(self._session, within):
+            for found in poll_status(self._session, within, explain_running_moves):
                 unfinished = len(self._waiting) + found["moving"]["count"]
                 progress.update(max(0, len(self._plan) - unfinished), len(self._plan))
                 try:

@@ -188,7 +188,10 @@ def _wait_until_whole(
                 raise
             return False
 
-    polled = poll_status(session, within, None if guard is None else guard.objection)
+    def guard_objection(seen: ClusterInfo) -> tuple[str, str] | None:
+        return guard.objection() if guard is not None and seen["whole"] else None
+
+    polled = poll_status(session, within, guard_objection)
     return next(seen for seen in polled if is_whole(seen) and (guard is None or guard_allows_restart(guard)))
 
 
@@ -244,11 +247,14 @@ def is_retriable(failure: ClientFailed) -> bool:
 
 
 def poll_status(
-    session: CliSession, within: float | None, objection: Callable[[], tuple[str, str] | None] | None = None
+    session: CliSession,
+    within: float | None,
+    explain: Callable[[ClusterInfo], tuple[str, str] | None] = lambda _found: None,
 ) -> Iterator[ClusterInfo]:
     """Polls the cluster's status and yields each answer, also across restarts and elections.
 
-    `objection` returns the caller's own reason to wait for a whole cluster, and a hint. Raises CommandFailed.
+    `explain` may return the caller's own reason to wait, and a hint. Otherwise the reason is the cluster's
+    most urgent finding. Raises CommandFailed.
     """
     began = said_at = time.monotonic()
     said = ""
@@ -264,8 +270,8 @@ def poll_status(
             if found["quorum"]:
                 yield found
             reason = _reason_to_wait(found)
-            if objection is not None and found["whole"] and (held := objection()):
-                reason, hint = held
+            if explanation := explain(found):
+                reason, hint = explanation
         now = time.monotonic()
         if within is not None and now - began >= within:
             raise CommandFailed(

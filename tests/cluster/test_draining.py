@@ -48,6 +48,20 @@ def test_drain_is_undone_and_the_dead_target_of_a_rebalance_is_drained(site):
     site.check_records()
 
 
+def test_slow_drain_of_a_dead_node_names_the_throttled_copies(site):
+    site.found()
+    site.types(f"{JOIN} # on 4\nrivven cluster status --wait --nodes 4")
+    site.types("rivven topic create large --partitions 4")
+    for number in range(24):
+        site.types(f"rivven produce large --partition {number % 4} {'x' * 2000}")
+    site.lose(4)
+    timed_out = site.types("rivven cluster drain 4 --throttle 1 --within 10s", code=15)
+    assert "still being copied" in timed_out and "--throttle" in timed_out
+    assert "node 4 is down" not in timed_out
+    assert "node 4 is empty" in site.types("rivven cluster drain 4 --throttle 0 --within 60s")
+    site.check_records()
+
+
 def test_rejected_node_ends_and_can_still_be_admitted_by_its_key(site):
     site.configure("enrolment: approve")
     site.types(SERVE)

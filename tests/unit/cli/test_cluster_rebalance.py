@@ -121,3 +121,17 @@ def test_cluster_rebalance_does_not_count_a_move_that_was_cancelled_meanwhile(mo
 
     assert rebalanced(monkeypatch, Cancelling(), PLAN) == Exit.REFUSED
     assert "3 partitions have moved" in capsys.readouterr().out
+
+
+@pytest.mark.parametrize(
+    ("changes", "is_explained"),
+    [
+        ({}, True),
+        ({"stalled": {"count": 1, "names": ["t-0"]}}, False),
+        ({"moving": {"count": 0, "names": []}}, False),
+        ({"quorum": False}, False),
+    ],
+)
+def test_copies_are_the_reason_to_wait_only_while_every_move_runs(changes, is_explained):
+    found = Answers(down=[3]).get("") | {"moving": {"count": 2, "names": ["t-0", "t-1"]}} | changes
+    assert (cluster_rebalance.explain_running_moves(found) is not None) is is_explained
