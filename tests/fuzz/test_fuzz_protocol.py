@@ -5,8 +5,6 @@ from __future__ import annotations
 import importlib.util
 import os
 import random
-import subprocess
-import sys
 from pathlib import Path
 
 import pytest
@@ -14,9 +12,8 @@ import pytest
 from rivven.protocol import messages as m
 from tests.fuzz.fuzz_protocol import exercise, same
 from tests.fuzz.fuzz_protocol import seeds as samples
+from tests.fuzz.libfuzzer import run_fuzzer
 from tests.seeds import seeds
-
-TARGET = Path(__file__).with_name("fuzz_protocol.py")
 
 SEEDS = seeds(1)
 NIGHTLY_SECONDS = os.environ.get("RIVVEN_FUZZ_SECONDS")
@@ -57,19 +54,4 @@ def test_protocol_fuzz_target_passes_on_mutations_of_the_seeds() -> None:
 )
 @pytest.mark.nightly
 def test_protocol_fuzzer_finds_no_failure(tmp_path: Path) -> None:
-    corpus = tmp_path / "corpus"
-    corpus.mkdir()
-    for index, seed in enumerate(samples()):
-        (corpus / f"seed-{index}").write_bytes(seed)
-    command = [
-        sys.executable,
-        str(TARGET),
-        f"-runs={FUZZ_RUNS}",
-        f"-max_total_time={FUZZ_SECONDS}",
-        f"-seed={SEEDS.start + 1}",  # With 0 the fuzzer would choose one.
-        "-max_len=512",
-        f"-artifact_prefix={tmp_path}/",
-        str(corpus),
-    ]
-    done = subprocess.run(command, capture_output=True, text=True, timeout=FUZZ_SECONDS + 100, check=False)
-    assert done.returncode == 0, done.stdout[-2000:] + done.stderr[-4000:]
+    run_fuzzer("fuzz_protocol.py", samples(), tmp_path, FUZZ_SECONDS, SEEDS.start, f"-runs={FUZZ_RUNS}")

@@ -3,13 +3,11 @@
 import importlib.util
 import os
 import random
-import subprocess
-import sys
-from pathlib import Path
 
 import pytest
 
 from tests.fuzz.fuzz_rules import SAMPLES, exercise
+from tests.fuzz.libfuzzer import run_fuzzer
 from tests.seeds import seeds
 from tests.unit.rules.harness import mutated
 
@@ -32,11 +30,4 @@ def test_rule_engine_fuzz_target_passes_on_mutations_of_the_samples():
 )
 @pytest.mark.nightly
 def test_rule_engine_fuzzer_finds_no_failure(tmp_path):
-    (corpus := tmp_path / "corpus").mkdir()
-    for index, sample in enumerate(SAMPLES):
-        (corpus / f"sample-{index}").write_bytes(sample)
-    options = [f"-max_total_time={SECONDS}", f"-seed={SEEDS.start + 1}", "-max_len=512"]
-    target = Path(__file__).with_name("fuzz_rules.py")
-    command = [sys.executable, target, *options, f"-artifact_prefix={tmp_path}/", corpus]
-    done = subprocess.run(command, capture_output=True, text=True, timeout=SECONDS + 100, check=False)
-    assert done.returncode == 0, done.stdout[-2000:] + done.stderr[-4000:]
+    run_fuzzer("fuzz_rules.py", SAMPLES, tmp_path, SECONDS, SEEDS.start)
