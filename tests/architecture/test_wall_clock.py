@@ -24,7 +24,7 @@ READ_THE_MACHINE = {
         features.tiered_storage.backup.restore features.tiered_storage.backup.restored_directory
         features.tiered_storage.rehearsal.disk_copy features.tiered_storage.rehearsal.preparation
         testing.*""",
-    "judges a certificate, as OpenSSL does": "peers.tls_setup",
+    "judge a certificate, as OpenSSL does": "peers.network peers.tls_setup",
     "judges the end of an account, which is a date in the directory": "ldap.provider",
     "date a figure": "http.metrics_exposition telemetry.loop_stalls",
     "use only the monotonic clock": """
@@ -45,7 +45,7 @@ JUDGE_BY_THE_DATE = {
         cluster.metadata.tokens
         features.tenants.exchanged_tokens features.tenants.routes.token_exchange features.transforms.service
         http.admin.authentication http.admin.audit.exposed_tokens http.admin.access.tokens http.console.logins
-        identity.* server.listener tls.*""",
+        identity.* peers.network server.listener tls.*""",
     "apply dates that clients, policies or operators have given; a mistake is undone with the clock": """
         api.share.partition_reader api.topic_log_access api.transaction_admin api.invalid_timestamps
         features.caches.index http.admin.messaging.transactions records.job_delays records.validation
