@@ -58,6 +58,10 @@ class ScramLogins(Protocol):
         """
         ...
 
+    def describe_unusable(self, name: str, now_ms: int) -> str:
+        """Says for the log why a name has no verifiers. The client never sees it."""
+        ...
+
     def decoy(self, name: str) -> ScramVerifier:
         """Returns a fake SCRAM verifier for an unknown name, so that the challenge does not reveal that the
         name is unknown.
@@ -86,6 +90,9 @@ class UserLogins:
         known = self._credentials
         return known.shown(name) if isinstance(known, AuthenticationServices) else HIDDEN
 
+    def describe_unusable(self, name: str, now_ms: int) -> str:
+        return f"unknown user {self.shown(name)}"
+
     def decoy(self, name: str) -> ScramVerifier:
         return self._credentials.decoy_verifier(name, self._mechanism)
 
@@ -112,6 +119,12 @@ class TokenLogins:
 
     def shown(self, name: str) -> str:
         return repr(name) if is_token_id(name) else HIDDEN
+
+    def describe_unusable(self, name: str, now_ms: int) -> str:
+        token = self._tokens.lookup(name)
+        if token is None or (state := token.state(now_ms)) == "active":
+            return f"unknown API token {self.shown(name)}"
+        return f"API token {self.shown(name)} is {state}"
 
     def decoy(self, name: str) -> ScramVerifier:
         return self._tokens.decoy_verifier(name, self._mechanism)
@@ -193,8 +206,9 @@ def _verify_client_final(token: bytes, offer: _Offer, now_ms: int) -> Step:
         else:
             proved = (verifier, server_final)
     if proved is None:
-        shown = f"{logins.what} {logins.shown(name)}"
-        return Rejected(f"{failure} ({shown})" if offer.known else f"{failure} (unknown {shown})")
+        if not offer.known:
+            return Rejected(f"{failure} ({logins.describe_unusable(name, now_ms)})")
+        return Rejected(f"{failure} ({logins.what} {logins.shown(name)})")
     identity = logins.identity(name, proved[0], now_ms)
     if isinstance(identity, Rejected):
         return identity

@@ -99,7 +99,8 @@ def test_reason_for_a_failed_scram_token_login_goes_only_to_the_operator(store: 
         assert (result.token, result.text) == (b"", "")
         reasons.append(result.reason)
     assert reasons[0] == f"SCRAM client-final: wrong proof (API token '{new.token_id}')"
-    assert reasons[1] == f"SCRAM client-final: wrong proof (unknown API token '{ended.token_id}')"
+    assert reasons[1] == f"SCRAM client-final: wrong proof (API token '{ended.token_id}' is revoked)"
+    assert reasons[2] == "SCRAM client-final: wrong proof (unknown API token 'abcdefghijkl2345')"
     assert store.uses == []
 
 
