@@ -289,7 +289,7 @@ def _worst_loss(found: Found) -> Iterator[str]:
         factor, load, each, side, figure = max(losses, key=lambda loss: loss[0])
         ours, theirs = (_figure(load, each, who, figure) for who in (side, KAFKA))
         yield (
-            f"The worst loss of the whole run is by a factor of {factor:.2f}, in *{_title(load, figure)}*."
+            f"Rivven's worst result against Kafka is a factor of {factor:.2f}, in *{_title(load, figure)}*."
             f" There, *{_label(side)}* has {ours}, and Kafka has {theirs}."
         )
 

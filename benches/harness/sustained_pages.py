@@ -34,6 +34,7 @@ TITLES = {**{name: load.title for name, load in BY_NAME.items()}, START: "start-
 WITHOUT_WARM_UP = (("steady", "memory"), (START, "start"), (START, "idle_memory"))
 """The README has these figures whatever the JIT did."""
 KEPT_UP_PERCENT = 95
+NOT_WARM = "not warm"
 BASELINE = "1cd84a0e6"
 """0.8.0."""
 TARGETS = (
@@ -59,6 +60,8 @@ def headlines(run: Run) -> list[str]:
         if name in run.loads and run.loads[name].values(KAFKA, figure)
     ]
     legend = ["In brackets is Rivven's figure divided by that Kafka's. It is bold where Rivven is worse."]
+    if any(NOT_WARM in row for row in rows):
+        legend.append("*Not warm* means that Kafka's JIT compiler was still at work, so it has no figure.")
     if cold:
         titles = "; ".join(f"*{TITLES[name]}*" for name in cold)
         legend.append(f"These loads are left out, because Kafka's JIT compiler was still at work: {titles}.")
@@ -90,6 +93,7 @@ def sizing(run: Run) -> list[str]:
     ]
     said = (
         "These loads ran with the configuration of `rivven setup`, on {processor} with Python {python}."
+        " [RESULTS.md](../../benches/RESULTS.md) has the commit and the method of that run."
         " Cores and memory are the sums of all nodes and their workers, without the page cache."
         " The clients shared those cores, so a second process shows its cost more than its gain."
     )
@@ -117,7 +121,7 @@ def _ratio(measured: Measured, peer: str, figure: str) -> str:
 def _headline(name: str, measured: Measured, figure: str) -> list[str]:
     def cell(peer: str) -> str:
         if measured.is_cold(peer) and (name, figure) not in WITHOUT_WARM_UP:
-            return "not warm"
+            return NOT_WARM
         value, ratio = _shown(measured.median(peer, figure), figure), _ratio(measured, peer, figure)
         return f"{value} ({ratio})" if ratio else value
 
@@ -150,7 +154,7 @@ def _worst_loss(run: Run) -> Iterator[str]:
         factor, name, peer, figure = max(losses)
         ours, theirs = (_shown(run.loads[name].median(side, figure), figure) for side in (RIVVEN, peer))
         yield (
-            f"The worst loss of the whole run is by a factor of {factor:.2f}, in"
+            f"Rivven's worst result against Kafka is a factor of {factor:.2f}, in"
             f" *{TITLES[name]}: {FIGURES[figure]}*. There, Rivven has {ours}, and *{peer}* has {theirs}."
         )
 
@@ -167,10 +171,10 @@ def _provenance(run: Run) -> Iterator[str]:
         if name != START:
             lengths.setdefault(f"{measured.rounds} x {measured.seconds:g} s", []).append(name)
     if len(lengths) == 1:
-        yield f"They are medians of alternating turns, {next(iter(lengths))} for each side."
+        yield f"They are medians of {next(iter(lengths))} for each broker, with the brokers run alternately."
     elif lengths:
         each = "; ".join(f"{length} for `{' '.join(names)}`" for length, names in lengths.items())
-        yield f"They are medians of alternating turns: {each}."
+        yield f"They are medians, with the brokers run alternately: {each}."
     if any(each.rounds < ROUNDS or each.seconds < SECONDS for name, each in _loads(run) if name != START):
         yield f"A full run has {ROUNDS} x {SECONDS} s."
     if lacking := run.lacking(TITLES):
