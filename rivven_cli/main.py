@@ -179,7 +179,7 @@ def _version(ctx: click.Context, _option: click.Parameter, wanted: bool) -> None
     "--version", is_flag=True, is_eager=True, expose_value=False, callback=_version, help="Print the version."
 )
 def cli() -> None:
-    """Rivven, a log broker that speaks the Kafka protocol.
+    """Rivven, an event streaming broker that implements the Kafka protocol.
 
     Commands that talk to a broker take the address and the user from --command-config, --profile, the default
     profile, or the development server's ./data/dev/client.properties, in this order. Connection options may

@@ -22,7 +22,7 @@ from typing import TYPE_CHECKING, Any, TypeVar
 
 from rivven_client.broker_probe import PROBE_AFTER_S, BrokerProbe
 from rivven_client.error_texts import is_password_provider_down
-from rivven_client.error_wording import from_librdkafka
+from rivven_client.error_wording import CLOSED_BY_BROKER, from_librdkafka
 from rivven_client.failure_codes import FailureCode
 from rivven_client.failures import ClientFailed, FailureKind, NotAllowed, WrongArgument, from_kafka_error
 from rivven_client.fork_and_exit import create_client, notice_fork, register_after_fork
@@ -609,7 +609,11 @@ class Connection:
                 code=FailureCode.ADVERTISED_UNREACHABLE,
                 facts={"advertised": addresses},
             )
-        return ClientFailed(f"cannot connect to {self.profile.servers} ({cause})", FailureKind.UNREACHABLE)
+        hint = ""
+        if CLOSED_BY_BROKER in cause:
+            hint = "check that the broker is running, and that security.protocol is that of its listener"
+        reason = f"cannot connect to {self.profile.servers} ({cause})"
+        return ClientFailed(reason, FailureKind.UNREACHABLE, hint=hint)
 
     def _timeout_error(self) -> ClientFailed:
         if self._admin is not None:

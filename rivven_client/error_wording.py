@@ -7,6 +7,8 @@ from __future__ import annotations
 
 import re
 
+CLOSED_BY_BROKER = "the broker closed the connection"
+
 _OF_LIBRDKAFKA = (
     (r" \(after \d+ms in state [A-Z_]+(?:, \d+ identical error\(s\) suppressed)?\)", ""),
     (r"(?:\b(?:sasl_)?(?:ssl|plaintext)://)?(?<![\w.-])([\w.:\[\]-]+:\d+)/(?:bootstrap|\d+): ", r"\1: "),
@@ -33,7 +35,7 @@ _OF_LIBRDKAFKA = (
     (r"(?:SSL handshake failed|Receive failed|Send failed|Disconnected): ", ""),
     (r"(?:\S+\.c:\d+:\S* ?)?error:[0-9A-F]{8}:[^:]*:[^:]*:|: SSL alert number \d+", ""),
     (r"(?:tlsv13?|sslv3|ssl/tls) alert", "the broker ended TLS with the alert"),
-    (r"connection (?:closed|reset) by peer[^;]*", "the broker closed the connection"),
+    (r"(?:SSL )?connection (?:closed|reset) by peer[^;]*", CLOSED_BY_BROKER),
     (
         r"Failed while waiting for [\w ]+: Local: Timed out|Local: Timed out(?: in queue)?",
         "the request timed out",

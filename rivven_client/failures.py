@@ -23,18 +23,18 @@ class FailureKind(Enum):
     """The kinds of client failures. The value of each is the hint that is shown to the user."""
 
     UNREACHABLE = "is the server running, and is the address right?"
-    AUTHENTICATION = "check user name and password, and that the user exists"
+    AUTHENTICATION = "check user name and password, and that the user exists and is enabled"
     TLS = "check the CA file (ssl.ca.location) and the host name in the server's certificate"
     CERTIFICATE = (
         "check the client's certificate (ssl.certificate.location): its dates, and who has signed it"
     )
-    DENIED = "the user lacks a right; `rivven authz describe` lists those that it has"
+    DENIED = "the user lacks a permission; `rivven authz describe` lists its permissions"
     NOT_FOUND = "check the name; names are case sensitive"
     EXISTS = "choose another name, or delete it first"
     BUSY = "wait until that is done, then try again"
     DISK = "the server's disk is full or has failed, see its log; deleting topics makes room on a full one"
     TIMEOUT = "the server did not answer in time; see its log"
-    INVALID = "the server refused the request as it stands"
+    INVALID = "the server rejected the request as invalid"
     SETTINGS = "check the client's settings: the profile, --command-config, and what the command line adds"
     OTHER = ""
 

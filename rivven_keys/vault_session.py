@@ -324,9 +324,7 @@ class VaultSession:
         """
         data = self._look_up(token)
         if data is None and token == self._looked_up:
-            raise _TokenEnded(
-                "vault.auth: permission denied: the token has ended (its TTL has expired), or was revoked"
-            )
+            raise _TokenEnded("vault.auth: permission denied: the token has expired, or was revoked")
         if data is None:
             return {
                 "client_token": token

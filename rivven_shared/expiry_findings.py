@@ -91,7 +91,7 @@ def judge_expiries(report: ExpiryReport) -> Iterator[Finding]:
     for each in report["unknown"]:
         yield _unknown_finding(each["node_id"], each["reason"])
     if items and not unusable and not due:
-        subject = f"next is the {_describe_item(items[0])}"
+        subject = f"the next to expire is the {_describe_item(items[0])}"
         yield NEXT_EXPIRY.finding(_describe_end(items[0]), subject=subject, nodes=items[0]["node_ids"])
 
 

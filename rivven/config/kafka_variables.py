@@ -35,7 +35,7 @@ _INSTEAD = {
 }
 """Advice by the setting's name, where a variable serves better than the advice for a file."""
 
-_OF_KAFKA = "is Kafka's: "
+_OF_KAFKA = "is a Kafka setting: "
 
 
 def kafka_variable_warnings(env: Mapping[str, str]) -> list[str]:

@@ -28,7 +28,7 @@ _INSTEAD = {
     "use cluster: {session_timeout_secs: N} for several nodes": (
         r"broker\.(session\.timeout|heartbeat\.interval)\.ms"
     ),
-    "there is no controller beside the broker; leave it out, and use cluster: for several nodes": (
+    "Rivven needs no ZooKeeper or separate controller; leave it out, and use cluster: for several nodes": (
         r"process\.roles|(controller|zookeeper|quorum|metadata\.(log|max))\..*"
         r"|initial\.broker\.registration\.timeout\.ms"
     ),
@@ -121,7 +121,7 @@ _INSTEAD = {
     "clients say how long their requests may take; leave it out": (
         r"request\.timeout\.ms|socket\.connection\.setup\..*"
     ),
-    "the broker finds out by itself; leave it out": (
+    "Rivven sizes this automatically; leave it out": (
         r"num\.(network|io|recovery).*threads.*|background\.threads|log\.cleaner\.(threads|io\..*)"
         r"|.*\.purgatory\..*|max\.incremental\.fetch\..*|max\.request\.partition\.size\.limit"
     ),
@@ -144,17 +144,17 @@ def unknown_setting_advice(name: str) -> str:
     """The error for an unknown name under `broker:`, with advice on what to use instead."""
     if name in TOPIC_SETTINGS and ".throttled." not in name:
         default = synonyms_of(name)
-        return f"is a topic's: use {default[0] if default else '`rivven topic alter --set`'}"
+        return f"is a topic setting: use {default[0] if default else '`rivven topic alter --set`'}"
     if of_listener := re.fullmatch(r"listener\.name\.[^.]+\.(.+)", name):
         if of_listener[1].startswith("ssl."):
-            return "is Kafka's: use tls: of that entry of listeners:, with PEM files"
+            return "is a Kafka setting: use tls: of that entry of listeners:, with PEM files"
         if of_listener[1] == "sasl.enabled.mechanisms":
-            return "is Kafka's: use sasl: [...] of that entry of listeners:"
+            return "is a Kafka setting: use sasl: [...] of that entry of listeners:"
         if of_listener[1] in BROKER_SETTINGS:
-            return f"is Kafka's: use {of_listener[1]}, which holds for all listeners"
+            return f"is a Kafka setting: use {of_listener[1]}, which holds for all listeners"
         return unknown_setting_advice(of_listener[1])
     for advice, names in _INSTEAD.items():
         if re.fullmatch(names, name) and not difflib.get_close_matches(name, BROKER_SETTINGS, 1, _SLIP):
-            return f"is Kafka's: {advice}"
+            return f"is a Kafka setting: {advice}"
     near = difflib.get_close_matches(name, BROKER_SETTINGS, n=1, cutoff=0.8)
     return "no such broker setting" + (f"; did you mean {near[0]}?" if near else "")

@@ -200,7 +200,7 @@ def _parse(pem: bytes, now_ms: int | None, entries_max: int) -> Crl:
     this_ms, next_ms = int(updated.timestamp() * 1000), int(due.timestamp() * 1000)
     if now_ms is not None and this_ms > now_ms + CLOCK_SKEW_MS:
         raise UnusableCrl(
-            f"the revocation list of {issuer} is not valid yet: it begins at {updated:%Y-%m-%dT%H:%M:%SZ}"
+            f"the revocation list of {issuer} is not valid yet: it is valid from {updated:%Y-%m-%dT%H:%M:%SZ}"
         )
     where = "" if point is None else repr(point)
     return Crl(

@@ -406,11 +406,11 @@ def _validity(lifetime: timedelta, authority: Authority, now: datetime) -> tuple
     ends = min(now + lifetime, starts + LIFETIME_MAX)
     first_end = min(certificate.not_valid_after_utc for certificate in authority.path)
     if first_end <= now:
-        raise PkiError(f"the authority has ended on {first_end:%Y-%m-%d}: rotate the authority")
+        raise PkiError(f"the CA expired on {first_end:%Y-%m-%d}: rotate the CA")
     if ends > first_end:
         raise PkiError(
-            f"the certificate would outlive its authority, which expires in {(first_end - now).days} days: "
-            "give a shorter lifetime, or rotate the authority first"
+            f"the certificate would outlive its CA, which expires in {(first_end - now).days} days: "
+            "give a shorter lifetime, or rotate the CA first"
         )
     return starts, ends
 

@@ -118,7 +118,7 @@ def _denial_lines(denial: DenialInfo, options: list[str]) -> Iterator[str]:
     for purpose, operation in _likely_operations(advice):
         for obstacle in operation["denials"]:
             said = shell_word(f"{obstacle['engine']}: {obstacle['reason']}")
-            yield f"# No grant lets it {purpose or 'do this'}. In the way: {said}"
+            yield f"# No grant can allow it to {purpose or 'do this'}. It is denied by: {said}"
         if note := operation["note"] or operation["warning"]:
             yield f"# {note}"
         for remedy in operation["remedies"][:1]:

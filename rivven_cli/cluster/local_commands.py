@@ -29,11 +29,11 @@ _config = click.option(
 )
 
 _LOSSES = """\
-Node {node} goes on alone from entry {index} of the metadata. Nodes {others} must be stopped.
+Node {node} becomes the only voter, with the metadata log up to entry {index}. Nodes {others} must be stopped.
 What may be lost:
 - Later changes of the metadata. Deleted users and revoked tokens may be valid again.
 - Topics that this node does not know. They are DELETED on every node that returns.
-- Records that only other nodes have. They are cut off on every node that returns.
+- Records that only other nodes have. They are truncated on every node that returns.
 Partitions that stay offline because this node has no in-sync replica: {offline}"""
 
 

@@ -50,7 +50,7 @@ within_option = click.option(
 @click.option(
     "--wait/--no-wait",
     default=False,
-    help="First wait until all nodes are up and would start again, and all replicas are in sync.",
+    help="First wait until the cluster is `whole`, and all nodes would start again.",
 )
 @click.option("--nodes", type=click.IntRange(1), metavar="N", help="With --wait: until N nodes have joined.")
 @click.option(
@@ -74,8 +74,9 @@ def status(
 ) -> None:
     """Show the nodes, what needs attention, and what to do next.
 
-    `healthy` is true unless a health check has found an error, a node does not answer, or a node has not
-    applied its configuration files.
+    `healthy` is true if the cluster is `whole`, no health check has found an error, and all nodes have
+    applied their configuration files and would start again. With three or more racks, the cluster must also
+    tolerate the loss of any one rack. So `healthy` is false during a partition reassignment.
 
     `whole` is true if all nodes are up, all replicas are in sync, no partition is being reassigned, no
     coordinator is loading, and no two nodes advertise the same address.
@@ -84,7 +85,8 @@ def status(
     `topics_that_bear_fewer` names the topics that would reject writes with acks=all after fewer failures.
 
     `level` is the cluster's feature level, like Kafka's metadata.version. The column `leads` counts the
-    partitions that a node leads.
+    partitions that a node leads. `address` is the node's inter-broker address, and `clients` has the
+    addresses that it advertises to clients. `secret ids` identify the cluster secrets that it accepts.
 
     --wait does not wait for `healthy`, so that a rolling restart can deliver a change or a repair.
     """

@@ -64,7 +64,10 @@ def rbac() -> None:
 @output_option
 @pass_session
 def create(session: CliSession, role: str, action: str, object_: str, output: str) -> None:
-    """Create a policy: rivven rbac create role:shipping stream.subscribe stream:acme/prod/orders."""
+    """Create a policy that gives a tenant's role a permission, such as reading a topic (a stream).
+
+    For example: rivven rbac create role:shipping stream.subscribe stream:acme/prod/orders
+    """
     _name_realm_of(session, object_)
     _api(session).add(role, action, object_)
     report_done(

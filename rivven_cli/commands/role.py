@@ -160,7 +160,11 @@ def delete(session: CliSession, name: str, yes: bool, dry_run: bool, output: str
 def grant(session: CliSession, name: str, members: tuple[str, ...], output: str) -> None:
     """Grant a role to users and groups."""
     changed = _add_members(session, name, members)
-    report_done(output, f"granted {name} to {', '.join(changed) or 'nobody new'}", {"granted": changed})
+    if changed:
+        message = f"granted {name} to {', '.join(changed)}"
+    else:
+        message = f"nothing changed: all these principals already have the role {name}"
+    report_done(output, message, {"granted": changed})
 
 
 def _warn_of_tokens(session: CliSession, members: list[str]) -> None:

@@ -334,9 +334,8 @@ def delete(session: CliSession, name: str, yes: bool, dry_run: bool, output: str
 def _replacing_password(
     session: CliSession, effect: AccessChange, name: str, password: str
 ) -> Iterator[None]:
-    _note_remaining_rights(
-        effect, name, tokens="not ended by a new password"
-    )  # First, in case it is the caller's password.
+    # First, in case it is the caller's password.
+    _note_remaining_rights(effect, name, tokens="still valid after the password change")
     with effect.ending_user_sessions(name, ["password"]), confirming_revocation(session, name, password):
         yield
 
@@ -348,7 +347,7 @@ def _replace_password_by_admin_api(session: CliSession, name: str, password: str
     """
     warn("the quota connections is used up, so the Admin API hashes the password, with the broker's settings")
     effect = AccessChange(session)
-    _note_remaining_rights(effect, name, tokens="not ended by a new password")
+    _note_remaining_rights(effect, name, tokens="still valid after the password change")
     with effect.ending_user_sessions(name, ["password"]):
         answer = rest.put_password(session.admin, name, body={"password": password})
     facts: dict[str, Any] = {"user": name, "mechanisms": list(MECHANISMS)}

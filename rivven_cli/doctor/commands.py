@@ -196,9 +196,9 @@ def _login_failure_finding(connection: Connection, failure: ClientFailed, who: s
         login_hint(connection.profile) if failure.kind is FailureKind.AUTHENTICATION else failure.kind.value
     )
     if failure.kind in (FailureKind.UNREACHABLE, FailureKind.TIMEOUT):
-        cure = f"is security.protocol={protocol} what this port speaks?"
+        cure = f"check that this listener uses security.protocol={protocol}"
         if not protocol.startswith("SASL_"):
-            cure += f" With a login it is SASL_{protocol}"
+            cure += f"; if it requires SASL, set SASL_{protocol}"
         first = parse_servers(connection.profile.servers)[0]
         if not protocol.endswith("SSL") and speaks_tls(first, connection.timeout_s):
             cure = "this port speaks TLS: set security.protocol=SASL_SSL, or SSL without a user"
@@ -223,10 +223,10 @@ def _check_test_record(session: CliSession, topic: str | None, report: CheckRepo
     made = f"rivven-doctor-{uuid.uuid4().hex[:12]}"
     try:
         if not is_allowed(connection, "create", f"topic:{made}"):
-            raise ClientFailed("the user may not create a topic for the test", FailureKind.DENIED)
+            raise ClientFailed("the user may not create a temporary topic", FailureKind.DENIED)
         create_topic(connection, made, 1, {"message.timestamp.type": "LogAppendTime"}, validate_only=False)
     except ClientFailed as failure:
-        report.add(_failure_finding("a topic for a test", failure, is_named=False))
+        report.add(_failure_finding("produce and consume test", failure, is_named=False))
         return
     try:
         _round_trip(session, made, report, is_named=False)
@@ -314,7 +314,7 @@ def _failure_finding(tried: str, failure: ClientFailed, *, is_named: bool) -> Fi
     cure = failed.hint
     if failure.kind is FailureKind.DENIED:
         if not is_named:
-            return skipped("record", tried, failure.reason, "name a topic for the test with --topic")
+            return skipped("record", tried, failure.reason, "pass an existing topic with --topic")
         cure = (
             "the user needs produce and consume on this topic; `rivven authz describe` lists its permissions"
         )

@@ -87,9 +87,9 @@ def outcome_of_stop(writer: BulkWriter, failure: ClientFailed | None = None) -> 
     """Stops the writer, and returns its counts as part of a sentence."""
     is_in_vain = failure is not None and failure.kind in _NO_ANSWERS
     counts = writer.stop(0 if is_in_vain else LAST_WAIT_S)
-    parts = [f"{counts.written} records are written"]
+    parts = [f"{counts.written} records were written"]
     if counts.not_written:
-        parts.append(f"{counts.not_written} are not")
+        parts.append(f"{counts.not_written} were not written")
     if counts.unanswered:
         parts.append(f"{counts.unanswered} got no acknowledgement")
     return ", ".join(parts)

@@ -125,7 +125,10 @@ class TopicWatch:
 
     def _give_up(self, reason: str) -> None:
         if not self._warned:
-            self._warn(f"cannot ask for the ids of topics ({reason}), so a re-created one is noticed late")
+            self._warn(
+                f"cannot fetch topic ids ({reason}),"
+                " so the consumer may be slow to notice that a topic was deleted and re-created"
+            )
         self._waited_in_vain = self._warned = True
 
     def _ask_and_wait(self) -> bool:

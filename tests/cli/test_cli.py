@@ -343,6 +343,15 @@ def test_cli_distinguishes_a_wrong_ca_from_a_wrong_password(
         assert "Wrong-42" not in message
 
 
+def test_cli_without_sasl_at_a_sasl_listener_names_the_setting(broker: ShippedBroker, tmp_path: Path) -> None:
+    connection = broker.connection()
+    path = tmp_path / "ssl.properties"
+    path.write_text(
+        f"bootstrap.servers={connection.bootstrap}\nsecurity.protocol=SSL\nssl.ca.location={connection.ca}\n"
+    )
+    assert "security.protocol" in Cli(path, tmp_path).refused(10, "topic", "list", "--timeout", "3s")
+
+
 def test_cli_logs_in_with_a_java_client_properties_file(broker: ShippedBroker, tmp_path: Path) -> None:
     connection = broker.connection()
     assert connection.account is not None

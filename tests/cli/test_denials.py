@@ -145,7 +145,7 @@ def test_suggested_grant_lifts_neither_a_deny_rule_nor_a_token_scope(broker, adm
     assert client.describe_topic("wages").error_code and look_up(client, "g")
     printed = rivven("authz", "denials", user.user)
     assert granted(printed) == [("produce", "topic:wages"), ("list", "topic:wages")]
-    assert printed.count("In the way: 'acl: DENY") == 2
+    assert printed.count("It is denied by: 'acl: DENY") == 2
     made = api_of(broker, user).post("/v1/tokens", {"name": "narrow", "scope": ["topic:other:list"]})
     scoped = api_of(broker, token=made["token"])
     with pytest.raises(ClientFailed):

@@ -212,7 +212,7 @@ IN_A_CLUSTER = {
     "cluster drain": Case("1", r"node 1 would be draining; [1-9]\d* replicas have to move"),
     "cluster elect": Case("--topic leaderless --unclean", "1 partitions would have a new leader"),
     "cluster rebalance": Case("", r"[1-9]\d* partitions would move"),
-    "cluster recover": Case("--config {stopped_config}", "Node 4 goes on alone"),
+    "cluster recover": Case("--config {stopped_config}", "Node 4 becomes the only voter"),
     "cluster remove": Case("4 --force", "node 4 would be removed"),
     "cluster replace": Case("4 --force", "node 4 would be replaced"),
     "cluster shrink": Case("--to 3", r"nodes \[4, 5\] would be drained and removed"),

@@ -298,7 +298,7 @@ def test_produce_says_how_many_lines_it_has_stored_beside_a_refused_one(produce,
     (tmp_path / "lines").write_bytes(b"good\n" * count + TOO_LARGE + b"\ngood" * count)
     done = execute([*produce, "--file", "lines"], cwd=tmp_path, text=True)
     assert done.returncode == 16
-    assert f" {len(stored())} records are written" in done.stderr
+    assert f" {len(stored())} records were written" in done.stderr
 
 
 @pytest.mark.parametrize(("number", "is_down"), [(signal.SIGINT, False), (signal.SIGTERM, True)])

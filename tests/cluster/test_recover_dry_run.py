@@ -17,7 +17,7 @@ def dry_run_and_recover(cluster, topic):
     node = cluster[1]
     recover = [RIVVEN, "cluster", "recover", "--config", node.config_path]
     before = dict(contents(node.directory))
-    assert "Node 1 goes on alone" in execute([*recover, "--dry-run"], check=True).stdout
+    assert "Node 1 becomes the only voter" in execute([*recover, "--dry-run"], check=True).stdout
     after = dict(contents(node.directory))
     assert not {path for path in before | after if before.get(path) != after.get(path)}
 

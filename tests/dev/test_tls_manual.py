@@ -340,7 +340,7 @@ def test_expired_authority_is_rotated_as_the_runbook_says(operator: TlsOperator)
     start(operator)
     find, renew, _, judge = scripts(ENDED)
     assert re.search(r"Rivven CA.* expired", operator.types(find, code=1))
-    assert "rotate the authority" in operator.types(renew, code=2)
+    assert "rotate the CA" in operator.types(renew, code=2)
     for script in scripts(AUTHORITY):
         operator.types(script)
     assert "problem" not in operator.types(judge)

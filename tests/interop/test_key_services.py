@@ -306,7 +306,7 @@ def test_revoked_openbao_token_has_ended_until_its_file_has_another(bao, connect
                 provider.login_end()
         bao.client().auth.token.revoke(token)
         assert provider.login_end().at_ms <= time.time() * 1000
-        with pytest.raises(KeyRefused, match="the token has ended" if looks_up else "permission denied"):
+        with pytest.raises(KeyRefused, match="the token has expired" if looks_up else "permission denied"):
             provider.current_id("")
         (tmp_path / "token").write_text(bao.token(period="1h"))
         assert provider.login_end() is None

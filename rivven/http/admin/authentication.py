@@ -282,6 +282,8 @@ class RequestAuthentication:
 
 def unauthenticated_problem() -> Problem:
     """Returns the 401 problem, which is the same for all missing or wrong credentials."""
-    return Problem(
-        401, "log in with a user and password, a token or a client certificate", headers=CHALLENGES
+    detail = (
+        "the credentials are missing or invalid;"
+        " log in with a user and password, a token or a client certificate"
     )
+    return Problem(401, detail, headers=CHALLENGES)

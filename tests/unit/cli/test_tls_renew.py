@@ -358,7 +358,7 @@ def test_renew_drops_intermediates_that_are_replaced_or_of_the_former_authority(
 @pytest.mark.parametrize(
     ("policy", "why"),
     [
-        ({"seconds": 2 * DAY_S}, "would outlive its authority"),
+        ({"seconds": 2 * DAY_S}, "would outlive its CA"),
         ({"extensions": [(x509.NameConstraints([x509.DNSName("a.example")], None), True)]}, "CN=policy"),
     ],
 )

@@ -16,13 +16,13 @@ ADVICE = {
     "node: {id": "broker.id node.id broker.id.generation.enable reserved.broker.max.id",
     "bind, advertised": "listeners advertised.listeners advertised.host.name advertised.port",
     "its own protocol": "listener.security.protocol.map",
-    "no controller": """process.roles controller.quorum.voters controller.quorum.bootstrap.servers
+    "no ZooKeeper": """process.roles controller.quorum.voters controller.quorum.bootstrap.servers
         controller.listener.names zookeeper.connect zookeeper.connection.timeout.ms zookeeper.set.acl""",
     "cluster: {listener": """inter.broker.listener.name security.inter.broker.protocol
         sasl.mechanism.inter.broker.protocol sasl.mechanism.controller.protocol""",
     "rivven cluster upgrade": "inter.broker.protocol.version",
     "shutdown_timeout_secs": "controlled.shutdown.enable",
-    "finds out by itself": """num.network.threads num.io.threads num.recovery.threads.per.data.dir
+    "sizes this automatically": """num.network.threads num.io.threads num.recovery.threads.per.data.dir
         log.cleaner.threads log.cleaner.io.max.bytes.per.second fetch.purgatory.purge.interval.requests
         max.incremental.fetch.session.cache.slots""",
     "operating system": "socket.send.buffer.bytes socket.receive.buffer.bytes socket.listen.backlog.size",
@@ -70,7 +70,7 @@ def test_config_check_reads_a_kafka_server_properties_file(tmp_path, capsys):
     file.write_text("# Server basics\nlog.dirs=/var/kafka\nnum.partitions=3\nssl.key.password=canary\n")
     assert run(["config", "check", str(file)]) == 3
     said = capsys.readouterr().err
-    assert ":2: log.dirs: is Kafka's: use data_dir" in said
+    assert ":2: log.dirs: is a Kafka setting: use data_dir" in said
     assert ":3: num.partitions: put it under broker:" in said
     assert "canary" not in said
 

@@ -265,7 +265,7 @@ def test_token_that_has_ended_is_not_taken_for_an_endless_one(server, connect, t
     server.tokens[ROOT_TOKEN] = Token(lease=1, grace=60, renewable=True)
     connect().get(KEY)
     server.tokens = {"s.another": Token(lease=1, grace=60, renewable=True)}
-    until(lambda: "the token has ended" in caplog.text, WAIT_SECONDS_MAX)
+    until(lambda: "the token has expired" in caplog.text, WAIT_SECONDS_MAX)
     (tmp_path / "token").write_text("s.another")
     until(lambda: server.asked("renew-self")[-1].headers["X-Vault-Token"] == "s.another", WAIT_SECONDS_MAX)
 

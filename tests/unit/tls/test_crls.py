@@ -89,7 +89,7 @@ def test_damaged_and_not_yet_valid_crls_are_refused() -> None:
     pem = Authority().crl()
     assert refusal(pem[:-30]) == "a revocation list has no END line"
     assert "damaged" in refusal(pem[:60] + b"AAAA" + pem[64:])
-    assert "begins at" in refusal(Authority().crl(begin=DAY_S, seconds=2 * DAY_S))
+    assert "is not valid yet" in refusal(Authority().crl(begin=DAY_S, seconds=2 * DAY_S))
 
 
 def test_crl_file_limits_the_number_of_lists_and_entries(monkeypatch: pytest.MonkeyPatch) -> None:

@@ -211,7 +211,10 @@ class DeletedTopicRoutes:
             if call.body.id in (None, topic.topic_id)
         ]
         if not found:
-            raise not_found(f"no such deleted topic is kept under the name {call.path['topic']}")
+            raise not_found(
+                f"no such deleted topic is kept under the name {call.path['topic']};"
+                " a deleted topic is kept only during delete.topic.grace.ms, which is 0 by default"
+            )
         return found
 
     def _lifted_denials(
