@@ -122,9 +122,10 @@ class TokenLogins:
 
     def describe_unusable(self, name: str, now_ms: int) -> str:
         token = self._tokens.lookup(name)
-        if token is None or (state := token.state(now_ms)) == "active":
-            return f"unknown API token {self.shown(name)}"
-        return f"API token {self.shown(name)} is {state}"
+        state = None if token is None else token.state(now_ms)
+        if state in ("revoked", "expired"):
+            return f"API token {self.shown(name)} is {state}"
+        return f"unknown API token {self.shown(name)}"
 
     def decoy(self, name: str) -> ScramVerifier:
         return self._tokens.decoy_verifier(name, self._mechanism)

@@ -32,7 +32,7 @@ from rivven.identity.certificates import CertificateAuthentication
 from rivven.identity.decoy_credentials import VerifierShape, shown_name
 from rivven.identity.oidc.jwt_verifier import Finish, Verdict
 from rivven.identity.principal_rules import Unmapped
-from rivven.identity.tokens.token_authentication import TokenAuthentication, in_ranges
+from rivven.identity.tokens.token_authentication import StoredToken, TokenAuthentication, in_ranges
 from rivven.identity.tokens.token_format import MalformedToken, parse_token
 from rivven.identity.users import Users
 from rivven.protocol.namespaces import tenant_of
@@ -301,6 +301,9 @@ class _Tokens(TokenAuthentication):
 
     def scram_verifiers(self, token_id: str, mechanism: ScramMechanism, now_ms: int) -> list[ScramVerifier]:
         return self._token_service(token_id).scram_verifiers(token_id, mechanism, now_ms)
+
+    def lookup(self, token_id: str) -> StoredToken | None:
+        return self._token_service(token_id).lookup(token_id)
 
     def decoy_verifier(self, token_id: str, mechanism: ScramMechanism) -> ScramVerifier:
         return self._choice.known.tokens("").decoy_verifier(token_id, mechanism)

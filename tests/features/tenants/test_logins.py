@@ -19,7 +19,7 @@ from rivven.types import Operation, ResourceType
 from rivven_client.admin.http import path
 from rivven_shared.token_text import format_token
 from tests.conformance.client import Client, batch, fresh, produce_request
-from tests.conformance.delegation import delete_user, expire, logged_in, made, seen
+from tests.conformance.delegation import account_of, delete_user, expire, logged_in, made, seen
 from tests.conformance.web import web_of
 from tests.conformance.wire import Closed, Refused
 from tests.console.visitor import Visitor
@@ -258,6 +258,26 @@ def test_api_token_is_valid_only_in_the_namespace_where_it_was_created(site):
     assert b"invalid_token" in with_bearer(shared, text, "namespace=acme/prod\1")
     assert reached(shared.as_user(Account("alice@acme/prod", text))) is None
     assert reached(site.at("own", Account("alice", text), mechanism="PLAIN")) is None
+
+
+@pytest.mark.parametrize("tenant", ["acme", None])
+def test_scram_login_with_a_revoked_or_unknown_token_fails_like_a_wrong_secret(site, tenant):
+    def refusal_of(account):
+        with Client(site.at("sasl_ssl"), login=False) as client, pytest.raises(Refused) as refused:
+            client.login(account, token_auth=True)
+        return refused.value.code, refused.value.text
+
+    def names_the_cause(event):
+        return f"'{revoked.token_id}' is revoked" in (event["reason"] or "")
+
+    with Client(site.acme.connection() if tenant else site.broker.connection()) as owner:
+        active, revoked = made(owner), made(owner)
+        assert expire(owner, revoked.hmac).error_code == 0
+    secret = account_of(revoked).password
+    wrong = refusal_of(Account(active.token_id, secret))
+    assert wrong[0] == E.SASL_AUTHENTICATION_FAILED
+    assert refusal_of(account_of(revoked)) == refusal_of(Account("abcdefghijkl2345", secret)) == wrong
+    trail.wait_for(site.broker, lambda event: names_the_cause(event) and event["tenant"] == tenant)
 
 
 def test_root_api_token_cannot_log_in_to_a_namespace(site):
