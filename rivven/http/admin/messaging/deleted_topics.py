@@ -211,10 +211,10 @@ class DeletedTopicRoutes:
             if call.body.id in (None, topic.topic_id)
         ]
         if not found:
-            raise not_found(
-                f"no such deleted topic is kept under the name {call.path['topic']};"
-                " a deleted topic is kept only during delete.topic.grace.ms, which is 0 by default"
-            )
+            reason = f"no such deleted topic is kept under the name {call.path['topic']}"
+            if not self._metadata.static_broker_values["delete.topic.grace.ms"]:
+                reason += "; this broker keeps no deleted topics, because delete.topic.grace.ms is 0"
+            raise not_found(reason)
         return found
 
     def _lifted_denials(
