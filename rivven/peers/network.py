@@ -47,10 +47,8 @@ heartbeats get their own, so that they do not wait behind large frames.
 """
 
 EXPIRING_SECONDS: Final = 60
-"""How long before its expiry a node's certificate counts as expiring, so that a controller hands over.
-
-The node must still connect to the successor, which the regular health checks make it do within 30 seconds.
-Short-lived certificates are usually renewed earlier.
+"""How long before its expiry a node's certificate counts as expiring. A controller that has handed over needs
+that time to restart, and to connect to its successor.
 """
 
 _log = logging.getLogger("rivven.peers")

@@ -3,15 +3,12 @@
 import pytest
 
 from rivven.peers.certificates import node_name
-from rivven.peers.network import EXPIRING_SECONDS
 from rivven_cli.exits import Exit
 from tests.cli.in_process import Terminal
-from tests.conformance.web import web_of
 from tests.health.stage import findings_of
 from tests.shipped.authority import DAY_S, Authority
 from tests.shipped.cluster import ShippedCluster
 from tests.shipped.restarts import checked, reasons
-from tests.shipped.waiting import until
 
 pytestmark = [pytest.mark.cluster, pytest.mark.timeout(300)]
 
@@ -42,11 +39,10 @@ def test_expired_certificate_is_an_error_also_where_its_node_cannot_be_asked(tmp
     cluster, issue = cluster_with_certificates(tmp_path)
     with cluster:
         cluster.wait_whole()
-        expired = cluster.quorum().leader_id
-        issue(expired, 20)
-        cluster.until(lambda: cluster.quorum().leader_id != expired)
-        # The new controller restarts. If it handed over to the expired node, it could not join again.
+        # The controller restarts. If it handed over to the expired node, it could not join again.
         asked = cluster.quorum().leader_id
+        expired = min(cluster.nodes.keys() - {asked})
+        issue(expired, 20)
         [finding] = cluster.until(errors)
         assert finding.nodes == (expired,)
         cluster[asked].restart()  # Its open connections have outlasted the certificate.
@@ -79,18 +75,3 @@ def test_renewed_node_waits_for_peers_whose_certificates_have_expired(tmp_path):
         cluster[1].wait_until_ready()
         cluster.wait_whole()
         cluster.until(lambda: not due())
-
-
-@pytest.mark.nightly
-def test_every_node_still_changes_metadata_after_all_certificates_have_expired_in_turn(tmp_path):
-    cluster, issue = cluster_with_certificates(tmp_path)
-    with cluster:
-        cluster.wait_whole()
-        first = cluster.quorum().leader_id
-        for node in cluster.nodes:
-            issue(node, EXPIRING_SECONDS + (5 if node == first else 20))
-        until(lambda: all(node.metric(DAYS) < 0 for node in cluster.nodes.values()), 3 * EXPIRING_SECONDS)
-        assert cluster.quorum().leader_id != first
-        for node_id, node in cluster.nodes.items():
-            made = web_of(node).post("/v1/roles", {"name": f"role-{node_id}", "permissions": []})
-            assert made.status == 200, made.text

@@ -283,23 +283,14 @@ class Supervisor:
             self.hand_over(fit if fit or status.leader in chosen else chosen)
         elif self._is_full(status.leader) and self.hand_over(self._members_with_space(fit)):
             _log.warning("the disk is full: this node hands over the controller's duties")
-        elif self._only_own_certificate_expires() and self.hand_over(self._members_with_space(fit)):
-            _log.warning("its certificate is expiring: this node hands over the controller's duties")
 
     def _is_full(self, member: int) -> bool:
         heard = self._heartbeats.heard.get(node_of(member))
         return heard is not None and heard.heartbeat.disk_full
 
-    def _members_with_expiring_certificates(self) -> set[int]:
-        heard = self._heartbeats.heard
-        running = (node for node in self._nodes if node.alive and node.node_id in heard)
-        return {node.member for node in running if heard[node.node_id].heartbeat.certificate_expiring}
-
-    def _only_own_certificate_expires(self) -> bool:
-        """Another node whose certificate expires may be unable to connect to a successor, while its open
-        connection to this controller still works.
-        """
-        return self._members_with_expiring_certificates() == {self._log.member.leader}
+    def _has_expiring_certificate(self, member: int) -> bool:
+        heard = self._heartbeats.heard.get(node_of(member))
+        return heard is not None and heard.heartbeat.certificate_expiring
 
     def _members_with_space(self, members: set[int]) -> set[int]:
         """Returns the `members` that still send heartbeats, and whose disks have not been full lately."""
@@ -315,14 +306,16 @@ class Supervisor:
         is none.
 
         It prefers voters with free disk space, and among those the ones whose certificate is not expiring:
-        no node can open a connection to a controller whose certificate has expired.
+        no node can open a connection to a controller whose certificate has expired. The controller's own
+        certificate is no reason to hand over, because its open connections keep working.
         """
         status = self._log.member.status()
         alive = {node.member for node in self._nodes if node.alive and not self._links.refuses(node.node_id)}
         others = alive.intersection(status.voters, candidates) - {status.leader}
         if others:
-            best = others.difference(self._full_at) or others
-            best = best - self._members_with_expiring_certificates() or best
+            with_space = others.difference(self._full_at) or others
+            reachable = {member for member in with_space if not self._has_expiring_certificate(member)}
+            best = reachable or with_space
             self._log.member.transfer_to(max(best, key=lambda member: status.matched.get(member, 0)))
         return bool(others)
 

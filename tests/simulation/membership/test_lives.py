@@ -513,25 +513,9 @@ async def test_stopping_controller_still_hands_over_if_all_certificates_have_exp
 
 
 @simulated
-async def test_controller_resigns_if_only_its_own_certificate_expires_and_a_voter_has_free_space(world):
-    def expire(host, expiring=True):
-        host.process.cluster.links.certificate_expiring = expiring
-
-    def fill(host, full=True):
-        host.disk.capacity_bytes = host.disk._used_bytes + (1 << 20 if full else 1 << 40)
-
-    first, second, third = await world.grow(3)
+async def test_controller_stays_when_its_own_certificate_expires(world):
+    first, *_ = await world.grow(3)
     term = first.log.member.term
-    expire(second)
-    await world.wait(1)
-    expire(first)
-    await world.wait(20)
-    fill(second), fill(third)
-    await world.wait(3)
-    expire(second, False)
+    first.process.cluster.links.certificate_expiring = True
     await world.wait(20)
     assert world.leader is first and first.log.member.term == term
-    fill(third, False)
-    await world.until(lambda: world.leader is third, "the handover", 20)
-    await world.create(first)
-    assert world.acknowledged
