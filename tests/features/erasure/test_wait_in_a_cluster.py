@@ -160,6 +160,7 @@ def test_single_node_that_goes_back_and_returns_keeps_its_held_letter(tmp_path):
             name = queue(client, CANARY, b"other", **ERASABLE)
             waiting = order_erasure(desk.admin.api, searched(client, name))
             reject_all(client, name)
+            broker.until(lambda: len(letters(client, name)) == 2)
         assert redrive(broker, name) == ["listed", "sent"]
 
         broker.program = released
