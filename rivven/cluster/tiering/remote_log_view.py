@@ -68,7 +68,7 @@ class RemotePart:
         "_saved",
         "_told_end",
         "checked_epoch",
-        "end_at_handover",
+        "end_at_stop",
         "era",
         "has_bucket",
         "highest_end",
@@ -98,8 +98,10 @@ class RemotePart:
         """Set by each retention pass, so that the leader applies retention to the remote log too."""
         self.highest_end = 0
         """The highest remote end that earlier leaders have had. A manifest that ends below it was lost."""
-        self.end_at_handover: int | None = None
-        """The remote end when this node gave the leadership away in its shutdown, or None if it has not."""
+        self.end_at_stop: int | None = None
+        """The remote end that this node saw in its shutdown, when it gave the leadership away or read the
+        manifest of a partition without a leader. Otherwise None.
+        """
         self._told_end = 0
         self.reload()
 

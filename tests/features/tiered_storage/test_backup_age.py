@@ -61,6 +61,31 @@ BackupWriter.stop = stop_with_a_conflict
 """
 """The last upload of the metadata meets a snapshot that is current or older, as when nodes stop together."""
 
+STOP_AFTER_THE_LEADER = """
+import asyncio
+from rivven.cluster.membership.service import NodeMembership
+from rivven.cluster.tiering.remote_log_view import RemotePart
+
+leave = NodeMembership.leave
+
+async def leave_and_outlast_node_2(membership):
+    await leave(membership)
+    while 2 in membership._log.committed.image.nodes.alive:
+        await asyncio.sleep(0.01)
+
+NodeMembership.leave = leave_and_outlast_node_2
+RemotePart.learn_end = lambda part, end: None
+"""
+"""A follower stops before it hears of its leader's last upload, and then sees the leader stop too."""
+
+UPLOAD_NOTHING = """
+import asyncio
+from rivven.features.tiered_storage.service import Tiering
+
+Tiering._is_flush_due = lambda tiering, led: False
+Tiering.flush_for_stop = lambda tiering: asyncio.sleep(0)
+"""
+
 
 @contextmanager
 def throttling_proxy(seaweed, refused):
@@ -217,6 +242,25 @@ def test_restore_after_a_clean_cluster_stop_loses_no_records(seaweed, tmp_path, 
         with admin_of(cluster[1]) as admin:
             assert "last" in [topic.name for topic in admin.topics()]
             assert [each.committed for each in admin.group("billing").offsets] == [40]
+
+
+@pytest.mark.cluster
+@pytest.mark.parametrize("is_uploaded", [True, False])
+def test_stopping_follower_warns_only_of_records_that_its_leader_has_not_uploaded(
+    seaweed, tmp_path, is_uploaded
+):
+    extra = backed_up(seaweed.settings(backup=True, backup_interval=600))
+    cluster = ShippedCluster(tmp_path, settings=FEW_PARTITIONS, extra=extra)
+    cluster.patch(3, STOP_AFTER_THE_LEADER)
+    if not is_uploaded:
+        cluster.patch(2, UPLOAD_NOTHING)
+    with cluster:
+        cluster.create_topic(name="orders", replicas=[[2, 3]], min_insync_replicas=2)
+        produce(cluster.connection(), "orders", ORDERS, 0)
+        cluster[3].signal(signal.SIGTERM)
+        cluster.until(lambda: "node 3 is down" in cluster[2].logged())
+        assert [cluster[2].stop(), cluster[3].stop()] == [0, 0]
+        assert ("offsets 0 to 199 of orders-0" in cluster[3].logged()) is not is_uploaded
 
 
 @pytest.mark.parametrize("is_current", [True, False])

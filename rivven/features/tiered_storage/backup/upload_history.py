@@ -125,7 +125,7 @@ class UploadHistory(Struct):
         last = history.versions[-1]
         if part.log is None or not part.log.taken:
             # Only a leader can date a version, but this node's heartbeat relies on the end that it was told.
-            end = max(part.end, part.end_at_handover or 0)
+            end = max(part.end, part.end_at_stop or 0)
             if end > last.end:
                 add_version(history.versions, Version(0, end))
             return

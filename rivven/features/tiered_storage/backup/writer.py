@@ -222,11 +222,10 @@ class BackupWriter:
         for partition in self._replicas:
             remote, row = partition.remote, partition.row
             ours = row is None or row.leader == node_id or (row.leader < 0 and node_id in row.synced)
-            if (
-                ours
-                and remote is not None
-                and (first := max(remote.start, remote.end)) < partition.high_watermark
-            ):
+            if not ours or remote is None:
+                continue
+            first = max(remote.start, remote.end, remote.end_at_stop or 0)
+            if first < partition.high_watermark:
                 name = f"{partition.topic_name}-{partition.index}"
                 yield f"offsets {first} to {partition.high_watermark - 1} of {name}"
 
@@ -314,10 +313,10 @@ class BackupWriter:
                 yield UploadProgress(remote, remote.saved_start, remote.log.start, True)
             has_other_leader = row is not None and row.leader >= 0 and row.leader != self._metadata.node_id
             if partition.log_end_offset > remote.start and not (
-                has_other_leader and remote.end_at_handover is None
+                has_other_leader and remote.end_at_stop is None
             ):
                 progress = upload_progress(partition, remote, in_sync=True)
-                yield progress._replace(uploaded=max(progress.uploaded, remote.end_at_handover or 0))
+                yield progress._replace(uploaded=max(progress.uploaded, remote.end_at_stop or 0))
 
     async def wait_for_admission(self) -> None:
         """Waits while a starting node's probe and fence are undecided. Raises BucketError if the bucket is
