@@ -171,37 +171,10 @@ class Tiering:
                 led for led in self.led.values() if led.flushed_at < self._stop_at and _is_bucket_behind(led)
             ]
             if not waiting:
-                await self._read_ends_of_leaderless_partitions()
                 return
             async for led in iterate_with_pauses(waiting, 256):
                 self._reconcile_partition(led.partition)
             await asyncio.sleep(TICK_SECONDS / 4)
-
-    async def _read_ends_of_leaderless_partitions(self) -> None:
-        """Learns from the manifests what leaders have uploaded that have stopped together with this node.
-
-        An in-sync follower of a partition without a leader must report what the backup lacks, but it may
-        have stopped fetching before it heard of the last upload.
-        """
-        async for partition in iterate_with_pauses(list(self._replicas.with_remote), 256):
-            row, part = partition.row, partition.remote
-            if row is None or part is None or partition in self.led:
-                continue
-            if row.leader >= 0 or self._node_id not in row.synced:
-                continue
-            if max(part.start, part.end, part.end_at_stop or 0) < partition.log_end_offset:
-                with suppress(RivvenError):  # The records then count as not uploaded.
-                    await self._read_end_at_stop(partition, part)
-
-    async def _read_end_at_stop(self, partition: Partition, part: RemotePart) -> None:
-        archive = Archive(self._store, partition.topic_id, partition.index, self.keys_of(partition), part.era)
-        await archive.load()
-        end = min(archive.end, partition.log_end_offset)
-        if end <= max(part.start, part.end, part.end_at_stop or 0):
-            return
-        # After an unclean election, the bucket may have other records at these offsets.
-        if archive.epoch_for(end - 1) == partition.log.epoch_for_offset(end - 1):
-            part.end_at_stop = end
 
     async def _run(self) -> None:
         while True:

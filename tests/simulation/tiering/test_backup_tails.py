@@ -6,11 +6,15 @@ import asyncio
 from contextlib import nullcontext
 
 import pytest
+from msgspec.structs import replace
 
 from rivven.cluster.metadata.commands import DeleteTopic
+from rivven.cluster.tiering.remote_log_view import RemotePart
 from rivven.errors import RivvenError
 from rivven.features.tiered_storage.backup.former_bucket_folders import FormerFolders
+from rivven.features.tiered_storage.backup.leaderless_partitions import read_uploaded_ends
 from rivven.remote.bucket import NoVerdict
+from rivven.remote.manifest import encode_head
 from tests.simulation.tiering.uploads import TIERED, objects_in, uploaded
 from tests.simulation.tiering.world import TieredWorld
 
@@ -75,5 +79,65 @@ def test_stopping_node_uploads_the_last_records_of_a_partition_that_no_other_nod
         assert world.row().leader < 0 and world.head().end == 1
         await asyncio.wait_for(tiering.flush_for_stop(), 10)
         assert world.head().end == 2 and not world.objects.complaints + world.alarms
+
+    TieredWorld(size=3, backup=True).run(scenario)
+
+
+async def follower_without_a_leader(world, monkeypatch):
+    """Returns node 3, which has not heard of the upload of its record, and has stopped like its leader."""
+    monkeypatch.setattr(RemotePart, "learn_end", lambda _part, _end: None)
+    await world.topic((2, 3), min_insync_replicas=2)
+    await world.produce((b"key", b"value"))
+    await world.until(lambda: world.head() and world.head().end == 1, seconds=30)
+    for node in (3, 2):
+        world.up[node].submit = no_quorum
+        world.fence(node)
+        await asyncio.sleep(0.5)
+    assert world.row().leader < 0
+    return world.up[3]
+
+
+HEADS = {
+    "own records": lambda head: head,
+    "another batch": lambda head: replace(head, last_batch=(0, 5, 999)),
+    "another epoch": lambda head: replace(head, epochs=((7, 0),), epoch=7),
+    "a later generation": lambda head: replace(head, generation=head.generation + 1),
+    "more records": lambda head: replace(
+        head, end=50, pieces=(replace(head.pieces[0], end_offset=50),), last_batch=None
+    ),
+}
+
+
+@pytest.mark.medium
+@pytest.mark.parametrize("kind", HEADS)
+def test_stopping_follower_trusts_only_a_manifest_of_its_own_records(monkeypatch, kind):
+    async def scenario(world):
+        follower = await follower_without_a_leader(world, monkeypatch)
+        dict.__setitem__(world.objects, world.folder() + "head", encode_head(HEADS[kind](world.head())))
+        await read_uploaded_ends(follower.replicas, follower.store, follower.tiering, 3)
+        assert world.copy(3).remote.end_at_stop == (1 if kind == "own records" else None)
+        assert not follower.store.faults.open
+
+    TieredWorld(size=3, backup=True).run(scenario)
+
+
+@pytest.mark.medium
+def test_topic_that_is_deleted_while_a_stopping_follower_reads_its_manifest_raises_no_fault(monkeypatch):
+    async def scenario(world):
+        follower = await follower_without_a_leader(world, monkeypatch)
+        get, topic_id, head = world.bucket.get, world.copy(3).topic_id, world.folder() + "head"
+
+        async def get_during_a_deletion(key, *more):
+            got = await get(key, *more)
+            if key != head:
+                return got
+            world.bucket.get = get
+            world.decide(DeleteTopic(topic_id))
+            await asyncio.sleep(0.2)
+            return got._replace(data=b"unreadable without the topic's keys")
+
+        world.bucket.get = get_during_a_deletion
+        await read_uploaded_ends(follower.replicas, follower.store, follower.tiering, 3)
+        assert world.bucket.get is get and not follower.store.faults.open
 
     TieredWorld(size=3, backup=True).run(scenario)

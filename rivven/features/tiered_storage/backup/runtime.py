@@ -11,6 +11,7 @@ from uuid import UUID
 from rivven.app.services import Services, Stage
 from rivven.cluster.metadata.bucket_key_holders import RemoteKeys, SavedKek
 from rivven.features.tiered_storage.backup.envelopes import seal_envelopes
+from rivven.features.tiered_storage.backup.leaderless_partitions import read_uploaded_ends
 from rivven.features.tiered_storage.backup.regular_check import RegularCheck
 from rivven.features.tiered_storage.backup.status_and_verify import RemoteInspection
 from rivven.features.tiered_storage.backup.writer import BackupWriter, StoreCopy
@@ -80,7 +81,10 @@ def start_backup(s: Services, remote: RemoteStore, tiering: Tiering, secret: Agr
     running = s.tasks.spawn(writer.run(), "backup")
 
     async def stop() -> None:
-        await flush_backup(s, tiering)
+        with suppress(TimeoutError):
+            async with asyncio.timeout(s.config.shutdown_timeout_secs * FLUSH_FRACTION):
+                await tiering.flush_for_stop()
+                await read_uploaded_ends(s.replicas, remote, tiering, node_id)
         running.cancel()
         await writer.stop(s.config.shutdown_timeout_secs * LAST_ROUND_FRACTION)
 
