@@ -105,12 +105,14 @@ def test_a_worker_renews_its_jwt_during_a_job(login, place, issuer) -> None:
     seen = []
 
     def jwt() -> tuple[str, float]:
-        ends = time.time() + 6
-        return issuer.token("bob", exp=int(ends)), ends
+        # librdkafka renews a token at 80 % of its lifetime, but up to a second late, and logs in again at
+        # 90 %. With the old token it would need a second login at once, which a broker refuses.
+        ends = int(time.time()) + 20
+        return issuer.token("bob", exp=ends), ends
 
     def handle(job) -> None:
         seen.append(job.offset)
-        worker.stop() if job.offset else time.sleep(8)
+        worker.stop() if job.offset else time.sleep(22)
 
     with sync.Admin(**login) as admin, sync.Producer(**login) as producer:
         admin.create_topic("jobs", partitions=1)
