@@ -62,6 +62,7 @@ EXCLUDED = {
     "test_broker_configs_describe_its_listeners": "tenants read a fixed list of the broker's settings",
     "test_address_over_its_connection_rate": "a namespace is unknown before the login",
     "test_connection_that_gets_no_turn": "a namespace is unknown before the login",
+    "test_producers_above_their_address_connection_rate": "a namespace is unknown before the login",
     "test_admin_request_past_a_limit_gets_the_documented_status[name of a key]": "keys are the operator's",
 }
 """The tests that cannot hold in a namespace, by the beginning of their names, and why."""
