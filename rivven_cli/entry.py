@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import atexit
-import contextlib
 import os
 import signal
 import sys
@@ -25,15 +24,32 @@ def main() -> None:
     try:
         run()
     except SystemExit as end:
-        if "rivven.app.serve" in sys.modules and isinstance(end.code, int):
+        if isinstance(end.code, int):
             codes.append(end.code)
         raise
 
 
 def _exit_immediately(codes: list[int]) -> None:
-    """Exits a broker before interpreter shutdown, in which a waking daemon thread can crash Python 3.11."""
-    if codes and threading.active_count() > 1:
-        for stream in (sys.stdout, sys.stderr):
-            with contextlib.suppress(OSError, ValueError, AttributeError):
-                stream.flush()
+    """Skips the interpreter's shutdown if threads that still run could crash it."""
+    if not codes:
+        return
+    is_flushed = _flush_output()
+    # A daemon thread that wakes during the shutdown can crash Python 3.11.
+    if "rivven.app.serve" in sys.modules and threading.active_count() > 1:
         os._exit(codes[0])
+    # A client's thread may be in a TLS handshake while OpenSSL frees its state. If output was lost, the
+    # shutdown must run all the same, because it reports that and sets the exit code.
+    if "confluent_kafka" in sys.modules and is_flushed:
+        os._exit(codes[0])
+
+
+def _flush_output() -> bool:
+    """Flushes standard output and standard error, and returns whether all was written."""
+    is_flushed = True
+    for stream in (sys.stdout, sys.stderr):
+        try:
+            if stream is not None and not stream.closed:
+                stream.flush()
+        except OSError:
+            is_flushed = False
+    return is_flushed

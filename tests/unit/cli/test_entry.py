@@ -31,3 +31,17 @@ def test_broker_with_daemon_threads_exits_before_interpreter_finalization(module
         [sys.executable, "-c", PROGRAM.format(module=module)], capture_output=True, text=True
     )
     assert (done.returncode, done.stdout, done.stderr) == (7, "closed\n", said)
+
+
+def test_command_with_kafka_clients_exits_before_openssl_frees_its_state():
+    program = PROGRAM.format(module="confluent_kafka")
+    done = subprocess.run([sys.executable, "-c", program], capture_output=True, text=True)
+    assert (done.returncode, done.stdout, done.stderr) == (7, "closed\n", "")
+
+
+@pytest.mark.skipif(sys.platform != "linux", reason="it writes to /dev/full")
+def test_command_with_kafka_clients_fails_if_its_last_output_is_lost():
+    command = [sys.executable, "-E", "-c", PROGRAM.format(module="confluent_kafka")]
+    with open("/dev/full", "w") as full:
+        done = subprocess.run(command, stdout=full, stderr=subprocess.PIPE, text=True)
+    assert done.returncode == 120 and "No space left on device" in done.stderr
