@@ -20,10 +20,13 @@ import struct
 import time
 from collections import deque
 from collections.abc import Mapping
+from concurrent.futures import Future, wait
 from contextlib import ExitStack, suppress
 from dataclasses import dataclass
 from functools import partial
 from urllib.parse import urlsplit
+
+from rivven_client.fork_and_exit import STOP_PROBES_S, register_probing
 
 KAFKA_PORT = 9092
 
@@ -55,6 +58,9 @@ class _ProbeState:
     running: bool = False
     ended_at: float = -math.inf
     answered: bool = False
+    thread: Future[None] | None = None
+    link: socket.socket | None = None
+    """A duplicate of the running probe's socket once it is connected, with which another thread ends it."""
 
     def has_fresh_answer(self, now: float) -> bool:
         return self.answered and now - self.ended_at < ANSWER_COUNTS_S
@@ -71,6 +77,7 @@ class BrokerProbe:
         self._failed_at: dict[str, float] = {}
         """When a connection to each advertised address failed last."""
         self._hang_ups: deque[float] = deque(maxlen=HANG_UPS_OF_A_REFUSAL)
+        self._is_stopped = False
 
     def after_fork(self) -> None:
         """Forgets the probes, whose threads have stayed in the parent."""
@@ -94,8 +101,21 @@ class BrokerProbe:
             if state.running or now - state.ended_at < PROBE_AFTER_S:
                 continue
             state.running = True
+            register_probing(self)
             with suppress(RuntimeError):  # An interpreter that is ending starts no threads.
-                in_thread(partial(self._probe_one, address, state))
+                state.thread = in_thread(partial(self._probe_one, address, state))
+
+    def stop_probes(self) -> None:
+        """Ends the connected probes. The others are not waited for, because they no longer begin TLS."""
+        self._is_stopped = True
+        threads = []
+        for state in list(self._states.values()):
+            link, thread = state.link, state.thread
+            if link is not None and thread is not None:
+                threads.append(thread)
+                with suppress(OSError):  # The probe has just ended.
+                    link.shutdown(socket.SHUT_RDWR)
+        wait(threads, STOP_PROBES_S)
 
     def is_worth_waiting(self, *, awaits_failover: bool = False) -> bool:
         """Whether a broker answers, and nothing shows that librdkafka's next attempt will fail too.
@@ -130,26 +150,27 @@ class BrokerProbe:
 
     def _probe_one(self, address: str, state: _ProbeState) -> None:
         try:
-            state.answered = _answers_api_versions(address, self._settings)
+            parts = urlsplit(f"//{address}")
+            host = parts.hostname or "localhost"
+            link = socket.create_connection((host, parts.port or KAFKA_PORT), ANSWER_COUNTS_S)
+            with link, link.dup() as duplicate:
+                state.link = duplicate  # Set before the flag is read, so that `stop_probes` misses no probe.
+                state.answered = not self._is_stopped and _answers_api_versions(link, host, self._settings)
+        except (OSError, ValueError):
+            state.answered = False
         finally:
+            state.link = None
             state.ended_at = time.monotonic()
             state.running = False
 
 
-def _answers_api_versions(address: str, settings: Mapping[str, str]) -> bool:
-    """Sends one probe, and returns whether it was answered."""
-    try:
-        parts = urlsplit(f"//{address}")
-        host = parts.hostname or "localhost"
-        with ExitStack() as opened:
-            link = socket.create_connection((host, parts.port or KAFKA_PORT), ANSWER_COUNTS_S)
-            opened.enter_context(link)
-            if settings.get("security.protocol", "").upper().endswith("SSL"):
-                from rivven_client.tls_handshake import tls_context
+def _answers_api_versions(link: socket.socket, host: str, settings: Mapping[str, str]) -> bool:
+    """Sends one probe, and returns whether it was answered. Raises OSError or ValueError."""
+    with ExitStack() as opened:
+        if settings.get("security.protocol", "").upper().endswith("SSL"):
+            from rivven_client.tls_handshake import tls_context
 
-                link = opened.enter_context(tls_context(settings).wrap_socket(link, server_hostname=host))
-            link.sendall(_API_VERSIONS)
-            response = opened.enter_context(link.makefile("rb"))
-            return response.read(8)[4:] == _CORRELATION_ID  # It follows the frame's size.
-    except (OSError, ValueError):
-        return False
+            link = opened.enter_context(tls_context(settings).wrap_socket(link, server_hostname=host))
+        link.sendall(_API_VERSIONS)
+        response = opened.enter_context(link.makefile("rb"))
+        return response.read(8)[4:] == _CORRELATION_ID  # It follows the frame's size.

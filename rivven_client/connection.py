@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import logging
 import re
+import sys
 import time
 import traceback
 from collections.abc import Callable, Iterator, Mapping
@@ -226,11 +227,14 @@ class Connection:
     def operation(self) -> Iterator[None]:
         """Wraps one call on a long-lived connection."""
         self.refresh()
+        handled = sys.exception()  # This one is the program's own.
         try:
             yield
         except ClientFailed as failure:
             # A program may keep the failure, and its frames must not keep a replaced admin client alive.
             traceback.clear_frames(failure.__traceback__)
+            if (cause := failure.__context__) is not None and cause is not handled:
+                traceback.clear_frames(cause.__traceback__)
             raise
 
     def refresh(self) -> None:

@@ -6,6 +6,9 @@ destructor, so the child never uses or frees them.
 A server that forks in C, as uWSGI does, runs none of Python's fork hooks. So a client calls `notice_fork`
 before it touches what it may have inherited. Registering here does so too, or a child's own objects would
 later be taken for its parent's.
+
+When the process exits, OpenSSL frees its global state, and a thread that is inside OpenSSL then crashes the
+process. So after the last records are flushed, the probes that run in the background are stopped.
 """
 
 from __future__ import annotations
@@ -47,10 +50,20 @@ class Finishing(Protocol):
         """Called when the program ends."""
 
 
+class Probing(Protocol):
+    """An object whose background threads may use TLS, or keep a librdkafka client alive."""
+
+    def stop_probes(self) -> None:
+        """Ends those threads, and waits for at most `STOP_PROBES_S`."""
+
+
+STOP_PROBES_S = 2.0
+
 _clients: WeakSet[Any] = WeakSet()
 _owners: WeakSet[Owner] = WeakSet()
 _preparing: WeakSet[Preparing] = WeakSet()
 _finishing: WeakSet[Finishing] = WeakSet()
+_probing: WeakSet[Probing] = WeakSet()
 
 
 class _Forks:
@@ -131,6 +144,12 @@ def register_at_exit(finishing: Finishing, *, instead_of: Finishing | None = Non
     _finishing.add(finishing)
 
 
+def register_probing(probing: Probing) -> None:
+    """Registers an object whose `stop_probes` is called when this process ends, after every `at_exit`."""
+    notice_fork()
+    _probing.add(probing)
+
+
 def exit_without_joining(status: int) -> NoReturn:
     """Ends the process although threads hang. Records and logs are flushed, but no `atexit` handler runs."""
     try:
@@ -163,6 +182,12 @@ def _at_exit() -> None:
         finishing.at_exit()
 
 
+def _stop_probes() -> None:
+    notice_fork()
+    while _probing:  # A producer's last probe may start probes of the brokers.
+        _probing.pop().stop_probes()
+
+
 def _before_fork() -> None:
     notice_fork()
     for preparing in list(_preparing):
@@ -174,10 +199,12 @@ def _after_fork() -> None:
         _never_free(client)
     _clients.clear()
     _finishing.clear()
+    _probing.clear()
     for owner in list(_owners):
         owner.after_fork()
 
 
+atexit.register(_stop_probes)  # What is registered first runs last.
 atexit.register(_at_exit)  # Early, so that it runs after the handlers of the program, which may send.
 if hasattr(os, "register_at_fork"):
     os.register_at_fork(before=_before_fork, after_in_child=notice_fork)

@@ -16,6 +16,7 @@ import time
 import weakref
 from collections import deque
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from concurrent.futures import Future, wait
 from contextlib import contextmanager, suppress
 from datetime import timedelta
 from functools import partial
@@ -39,10 +40,12 @@ from rivven_client.failures import (
     may_be_written,
 )
 from rivven_client.fork_and_exit import (
+    STOP_PROBES_S,
     inherited_client_error,
     notice_fork,
     register_after_fork,
     register_at_exit,
+    register_probing,
     will_fork_without_hooks,
 )
 from rivven_client.formats import BYTES, Format
@@ -58,8 +61,6 @@ from rivven_client.watched_files import Watched
 from rivven_keys.provider import KeyProviderError
 
 if TYPE_CHECKING:
-    from concurrent.futures import Future
-
     from confluent_kafka import KafkaError, Message, Producer
 
     from rivven_client.formats.schemas import SchemaCodec
@@ -273,6 +274,7 @@ class Sender:
         The metadata requests that test the connection name it, because the user may describe it.
         """
         self._asking: Future[None] | None = None
+        self.stops_asking = False
         self._idle_at = time.monotonic()
         self._unsent: tuple[float | None, float] = None, math.inf
         """The start of the current outage, and the time from which queued records are known not to have
@@ -526,8 +528,16 @@ class Sender:
         elif self._unsent[0] != since:
             self._unsent = since, now + 1  # The age of a record is known only roughly.
         if self._asking is None or self._asking.done():
+            self.stops_asking = False
+            register_probing(self)
             with suppress(RuntimeError):  # An interpreter that is ending starts no threads.
                 self._asking = in_thread(partial(_wait_for_a_broker, weakref.ref(self), self._outage))
+
+    def stop_probes(self) -> None:
+        """Ends the thread that probes for a connection. It keeps the client alive, even after `close`."""
+        self.stops_asking = True
+        if self._asking is not None:
+            wait([self._asking], STOP_PROBES_S)
 
     def ask(self) -> bool:
         """Probes briefly for a broker connection. Returns False if there is none."""
@@ -775,7 +785,9 @@ def _report_with_value(answer: Answer, value: bytes | None, error: Any, message:
 
 
 def _wait_for_a_broker(sender: Callable[[], Sender | None], outage: Outage) -> None:
-    while outage.since is not None and (alive := sender()) is not None and not alive.ask():
+    while outage.since is not None and (alive := sender()) is not None:
+        if alive.stops_asking or alive.ask():
+            return
         del alive  # Let an unreferenced producer be collected, which ends the loop.
 
 
