@@ -64,6 +64,7 @@ BackupWriter.stop = stop_with_a_conflict
 STOP_AFTER_THE_LEADER = """
 import asyncio
 from rivven.cluster.membership.service import NodeMembership
+from rivven.cluster.replication import follower_state
 from rivven.cluster.tiering.remote_log_view import RemotePart
 
 leave = NodeMembership.leave
@@ -75,8 +76,9 @@ async def leave_and_outlast_node_2(membership):
 
 NodeMembership.leave = leave_and_outlast_node_2
 RemotePart.learn_end = lambda part, end: None
+follower_state.learnt_high_watermark = lambda log, told: 0
 """
-"""A follower stops before it hears of its leader's last upload, and then sees the leader stop too."""
+"""A follower stops before it hears of the last commits and uploads, and then sees its leader stop too."""
 
 UPLOAD_NOTHING = """
 import asyncio
@@ -256,6 +258,7 @@ def test_stopping_follower_warns_only_of_records_that_its_leader_has_not_uploade
         cluster.patch(2, UPLOAD_NOTHING)
     with cluster:
         cluster.create_topic(name="orders", replicas=[[2, 3]], min_insync_replicas=2)
+        wait_for_backup(cluster[3])  # A node that has just started may not use the bucket yet.
         produce(cluster.connection(), "orders", ORDERS, 0)
         cluster[3].signal(signal.SIGTERM)
         cluster.until(lambda: "node 3 is down" in cluster[2].logged())

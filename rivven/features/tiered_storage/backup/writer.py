@@ -225,9 +225,11 @@ class BackupWriter:
             if not ours or remote is None:
                 continue
             first = max(remote.start, remote.end, remote.end_at_stop or 0)
-            if first < partition.high_watermark:
-                name = f"{partition.topic_name}-{partition.index}"
-                yield f"offsets {first} to {partition.high_watermark - 1} of {name}"
+            # A follower learns late which records were acknowledged, so it counts all that it has.
+            is_follower = row is not None and row.leader < 0 and remote.log is None
+            end = partition.log_end_offset if is_follower else partition.high_watermark
+            if first < end:
+                yield f"offsets {first} to {end - 1} of {partition.topic_name}-{partition.index}"
 
     async def upload_changes(self, *, stopped: bool = False) -> None:
         """Uploads what has changed in the key store and the metadata, and then a heartbeat. After a failure,
