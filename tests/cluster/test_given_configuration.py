@@ -134,6 +134,8 @@ def test_skipped_step_of_a_rotation_is_named_while_the_connections_still_stand(n
     finally:
         nodes.change(3, secret=old, accepted_secret=f"file:{new}")
         rivven("cluster status")  # A node refuses to drop the secret in use, so it goes back in two steps.
+        # Heartbeats carry the secrets' ids. Until one has told of the change, the status is still healthy.
+        nodes.until(lambda: "the nodes have different secrets" in problems(rivven.json("cluster status")))
         nodes.change(3, accepted_secret=None)
     nodes.until(lambda: rivven.json(QUICK_WAIT)["healthy"])
 
