@@ -330,7 +330,8 @@ class Connection:
         while True:
             admin = self.admin()
             futures = ask(admin)
-            errors = [self._error_of(admin, future, deadline) for future in futures.values()]
+            # A comprehension's closure would keep `admin` alive in a failure's traceback on Python 3.11.
+            errors = list(map(partial(self._error_of, admin, deadline=deadline), futures.values()))
             codes = [error.args[0].code() for error in errors if isinstance(error, KafkaException)]
             if retriable.isdisjoint(codes) or time.monotonic() + POLL_S > deadline:
                 return futures

@@ -84,9 +84,9 @@ class ReachabilityCheck:
     def call_with_retries(self, ask: Callable[[], Result]) -> Result:
         """Call the administration client with retries, because it waits only briefly for a broker."""
         while True:
-            self._connection.refresh()
             try:
-                return ask()
+                with self._connection.operation():
+                    return ask()
             except OutcomeUnknown as failure:  # The call only reads, so it changed nothing.
                 raise Unavailable(failure.reason, failure.kind).with_code_of(failure) from None
             except Unavailable:

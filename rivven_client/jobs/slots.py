@@ -129,7 +129,8 @@ class JobSlots:
         connection = Connection(state.profile, program="rivven-client")
         try:
             if not state.stopping:
-                state.terms = prepare_group(connection, state.group, state.topics)
+                with connection.operation():
+                    state.terms = prepare_group(connection, state.group, state.topics)
                 self.runs.slow_s = state.quick_s
                 if until_empty:
                     asking = with_admin_api(Connection(state.profile, program="rivven-client"))

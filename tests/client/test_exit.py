@@ -25,11 +25,21 @@ from rivven_client import ClientFailed, sync
 ADMIN = """
 with sync.Admin(servers=sys.argv[1], tls=True, timeout_s=5) as admin:
     try:
-        admin.topics()
+        admin.{call}
     except ClientFailed as failure:
         kept = failure
 print(type(kept).__name__)
 """
+
+READER = """
+try:
+    {read}
+except ClientFailed as failure:
+    kept = failure
+print(type(kept).__name__)
+"""
+WORKER = "sync.Worker('orders', group='billing', handler=print, servers=sys.argv[1], tls=True).run()"
+CONSUMER = "with sync.Consumer('orders', servers=sys.argv[1], tls=True) as consumer: next(consumer)"
 
 PRODUCER = """
 with sync.Producer(servers=sys.argv[1], tls=True, unreachable_after_s=0.5) as producer:
@@ -43,8 +53,11 @@ with sync.Producer(servers=sys.argv[1], tls=True, unreachable_after_s=0.5) as pr
 @pytest.mark.parametrize(
     ("program", "listens"),
     [
-        pytest.param(ADMIN, False, id="admin whose failure is kept"),
-        pytest.param(ADMIN, True, id="admin that probes a silent broker"),
+        pytest.param(ADMIN.format(call="topics()"), False, id="admin whose metadata request fails"),
+        pytest.param(ADMIN.format(call="topic('orders')"), False, id="admin whose other request fails"),
+        pytest.param(READER.format(read=WORKER), False, id="worker"),
+        pytest.param(READER.format(read=CONSUMER), False, id="consumer without a group"),
+        pytest.param(ADMIN.format(call="topics()"), True, id="admin that probes a silent broker"),
         pytest.param(PRODUCER, False, id="producer that waits for a broker"),
     ],
 )
