@@ -83,12 +83,16 @@ def test_stopping_node_uploads_the_last_records_of_a_partition_that_no_other_nod
     TieredWorld(size=3, backup=True).run(scenario)
 
 
-async def follower_without_a_leader(world, monkeypatch):
+async def follower_without_a_leader(world, monkeypatch, min_insync_replicas=2):
     """Returns node 3, which has not heard of the upload of its record, and has stopped like its leader."""
     monkeypatch.setattr(RemotePart, "learn_end", lambda _part, _end: None)
-    await world.topic((2, 3), min_insync_replicas=2)
+    await world.topic((2, 3), min_insync_replicas=min_insync_replicas)
     await world.produce((b"key", b"value"))
     await world.until(lambda: world.head() and world.head().end == 1, seconds=30)
+    return await stop_follower_and_leader(world)
+
+
+async def stop_follower_and_leader(world):
     for node in (3, 2):
         world.up[node].submit = no_quorum
         world.fence(node)
@@ -114,9 +118,43 @@ def test_stopping_follower_trusts_only_a_manifest_of_its_own_records(monkeypatch
     async def scenario(world):
         follower = await follower_without_a_leader(world, monkeypatch)
         dict.__setitem__(world.objects, world.folder() + "head", encode_head(HEADS[kind](world.head())))
-        await read_uploaded_ends(follower.replicas, follower.store, follower.tiering, 3)
+        await read_uploaded_ends(follower.replicas, follower.store, follower.tiering)
         assert world.copy(3).remote.end_at_stop == (1 if kind == "own records" else None)
         assert not follower.store.faults.open
+
+    TieredWorld(size=3, backup=True).run(scenario)
+
+
+@pytest.mark.medium
+def test_stopping_follower_reads_the_manifest_although_it_has_just_left_the_isr(monkeypatch):
+    async def scenario(world):
+        follower = await follower_without_a_leader(world, monkeypatch, min_insync_replicas=1)
+        assert 3 not in world.row().synced
+        await read_uploaded_ends(follower.replicas, follower.store, follower.tiering)
+        assert world.copy(3).remote.end_at_stop == 1
+
+    TieredWorld(size=3, backup=True).run(scenario)
+
+
+@pytest.mark.medium
+def test_stopping_follower_ignores_a_manifest_whose_piece_its_leader_has_found_missing():
+    async def scenario(world):
+        await world.topic((2, 3), min_insync_replicas=2)
+        await world.produce((b"key", b"value"))
+        await world.until(lambda: world.copy(3).remote.end == 1, seconds=30)
+        await asyncio.sleep(3)
+        part = world.copy(3).remote
+        remote_log = world.copy(2).remote.log
+        [piece] = remote_log.head.pieces
+        dict.__delitem__(world.objects, remote_log.key(piece))
+        refuse_pieces(world)
+        with pytest.raises(RivvenError):
+            await remote_log.download(piece)
+        await asyncio.sleep(3)
+        follower = await stop_follower_and_leader(world)
+        assert part.end == 0
+        await read_uploaded_ends(follower.replicas, follower.store, follower.tiering)
+        assert (world.head().end, part.end_at_stop) == (1, None)
 
     TieredWorld(size=3, backup=True).run(scenario)
 
@@ -137,7 +175,7 @@ def test_topic_that_is_deleted_while_a_stopping_follower_reads_its_manifest_rais
             return got._replace(data=b"unreadable without the topic's keys")
 
         world.bucket.get = get_during_a_deletion
-        await read_uploaded_ends(follower.replicas, follower.store, follower.tiering, 3)
+        await read_uploaded_ends(follower.replicas, follower.store, follower.tiering)
         assert world.bucket.get is get and not follower.store.faults.open
 
     TieredWorld(size=3, backup=True).run(scenario)

@@ -1,8 +1,9 @@
 """Tells a stopping follower what the last leaders of its partitions have uploaded.
 
-A node that stops must report what the backup lacks of each partition that it has in sync, and that has no
-leader. A follower hears of uploads only in its fetches, and when nodes stop together it misses the last ones.
-So it reads the manifests. Whatever it cannot read, or cannot match with its own log, counts as not uploaded.
+A node that stops must report what the backup lacks of each partition that has no leader. Its last heartbeat
+dates the backup by these partitions, even if the node has just left their ISR. A follower hears of uploads
+only in its fetches, and when nodes stop together it misses the last ones. So it reads the manifests. Whatever
+it cannot read, or cannot match with its own log, counts as not uploaded.
 """
 
 from __future__ import annotations
@@ -26,13 +27,13 @@ from rivven.remote.upload_source import batch_fingerprint
 READS_AT_ONCE: Final = 16
 
 
-async def read_uploaded_ends(replicas: Replicas, store: RemoteStore, tiering: Tiering, node_id: int) -> None:
+async def read_uploaded_ends(replicas: Replicas, store: RemoteStore, tiering: Tiering) -> None:
     """Sets `RemotePart.end_at_stop` of the leaderless partitions. The caller sets a timeout."""
 
     async def read_each(partitions: Iterator[Partition]) -> None:
         for partition in partitions:
             part = partition.remote
-            if part is None or partition in tiering.led or not _is_in_doubt(partition, part, node_id):
+            if part is None or partition in tiering.led or not _is_in_doubt(partition, part):
                 continue
             manifest = _FollowersManifest(store, replicas, partition, part, tiering.keys_of(partition))
             with suppress(RivvenError):
@@ -49,10 +50,12 @@ def _known_end(part: RemotePart) -> int:
     return max(part.start, part.end, part.end_at_stop or 0)
 
 
-def _is_in_doubt(partition: Partition, part: RemotePart, node_id: int) -> bool:
+def _is_in_doubt(partition: Partition, part: RemotePart) -> bool:
     row = partition.row
-    if row is None or row.leader >= 0 or node_id not in row.synced:
+    if row is None or row.leader >= 0:
         return False
+    if part.end < part.highest_end:
+        return False  # A leader lowers the end when it finds an object lost, which the manifest still lists.
     return _known_end(part) < partition.log_end_offset
 
 

@@ -84,7 +84,7 @@ def start_backup(s: Services, remote: RemoteStore, tiering: Tiering, secret: Agr
         with suppress(TimeoutError):
             async with asyncio.timeout(s.config.shutdown_timeout_secs * FLUSH_FRACTION):
                 await tiering.flush_for_stop()
-                await read_uploaded_ends(s.replicas, remote, tiering, node_id)
+                await read_uploaded_ends(s.replicas, remote, tiering)
         running.cancel()
         await writer.stop(s.config.shutdown_timeout_secs * LAST_ROUND_FRACTION)
 
