@@ -275,6 +275,7 @@ class Sender:
         """
         self._asking: Future[None] | None = None
         self.stops_asking = False
+        """Whether the thread that probes for a connection must end, because the process exits."""
         self._idle_at = time.monotonic()
         self._unsent: tuple[float | None, float] = None, math.inf
         """The start of the current outage, and the time from which queued records are known not to have

@@ -1,4 +1,4 @@
-"""No thread of the SDK outlasts a program that has closed its clients.
+"""A client that has never reached its broker, and was then closed, leaves no thread at the program's exit.
 
 OpenSSL frees its state when the process exits, and a thread that is in a TLS handshake then crashes it.
 """
@@ -9,7 +9,10 @@ import sys
 
 import pytest
 
-pytestmark = [pytest.mark.slow, pytest.mark.skipif(sys.platform != "linux", reason="it reads /proc")]
+pytestmark = [
+    pytest.mark.slow,
+    pytest.mark.skipif(sys.platform != "linux", reason="only Linux lists a process's threads in /proc"),
+]
 
 HEAD = """
 import atexit, pathlib, sys, threading, time

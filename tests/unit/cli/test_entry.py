@@ -39,7 +39,7 @@ def test_command_with_kafka_clients_exits_before_openssl_frees_its_state():
     assert (done.returncode, done.stdout, done.stderr) == (7, "closed\n", "")
 
 
-@pytest.mark.skipif(sys.platform != "linux", reason="it writes to /dev/full")
+@pytest.mark.skipif(sys.platform != "linux", reason="it needs Linux's /dev/full as a full disk")
 def test_command_with_kafka_clients_fails_if_its_last_output_is_lost():
     command = [sys.executable, "-E", "-c", PROGRAM.format(module="confluent_kafka")]
     with open("/dev/full", "w") as full:
