@@ -1663,7 +1663,7 @@ class TopicKeysInfo(TypedDict):
 
 class TopicMasks(TypedDict):
     on_read: bool
-    keys_on_read: NotRequired[bool]
+    keys_on_read: bool
     on_write: bool
     on_detection: bool
     write_mask_removed_ms: int | None

@@ -1,4 +1,4 @@
-# What programs and people rely on, as released with 1cd84a0e: an entry may join, none may leave.
+# What programs and people rely on, as released with 947db6ea: an entry may join, none may leave.
 
 commands:
   rivven: --admin-url --bootstrap-server --command-config --namespace --profile --tenant --timeout --version
@@ -187,8 +187,8 @@ commands:
     --admin-url --bootstrap-server --command-config --dry-run --force --namespace --output --profile --tenant
     --timeout --yes -o -y node
   cluster restore: >-
-    --accept-shorter-defaults --config --data-dir --disk-copy --dry-run --force --keyring --output --rehearse
-    --without -o
+    --accept-missing-end --accept-shorter-defaults --config --data-dir --disk-copy --dry-run --force --keyring
+    --no-download --output --rehearse --without -o
   cluster secret: --id-of --output -o
   cluster shrink: >-
     --admin-url --bootstrap-server --command-config --dry-run --if-exists --if-installed --namespace --output
@@ -722,7 +722,7 @@ commands:
   setup: >-
     --add --apply --backup --backup-credentials --ca --certificate --from --key --keyring --name --out
     --output --passphrase-file --pki --provider-key --rack --renew --replace --restore --rotate-secret
-    --same-disk --use -o hosts
+    --same-disk --update-unit --use -o hosts
   transform describe: >-
     --admin-url --bootstrap-server --command-config --namespace --output --profile --tenant --timeout -o name
   auth try-login: --config --look-up --output --password-file -o name
@@ -1178,8 +1178,8 @@ answers:
     bytes encrypted keks key_name may_hold_plain newest_percent plain_bytes plain_objects plain_segments
     plaintext_history problem reencrypting remote_keys segments topic topic_id topic_key topic_keys
   TopicMasks: >-
-    columns compacted erasable erased key_form on_detection on_read on_write untrimmed_since_ms
-    write_mask_removed_ms
+    columns compacted erasable erased key_form key_form_of_masks keys_on_read on_detection on_read on_write
+    untrimmed_since_ms write_mask_removed_ms
   TopicTiers: partitions
   TrailCoverage: all_tokens complete_until connected events next_sequence nodes tenant
   TrailKey: key_id node pem
