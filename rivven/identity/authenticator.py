@@ -55,6 +55,8 @@ class Credential:
     """The name under which a provider's JWT logs in. A revocation may give it instead of the ``sub``."""
     is_stored: bool = field(default=False, compare=False, repr=False)
     """Whether the broker's own users have vouched for it. A mechanism never sets this."""
+    entry_ids: tuple[str, ...] = field(default=(), compare=False, repr=False)
+    """The ids of the password provider's entry that has logged in."""
 
     @property
     def token_id(self) -> str:

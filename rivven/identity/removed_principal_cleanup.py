@@ -66,6 +66,10 @@ _AUDITED_AS: dict[Cause, str] = {
     "disabled": "disabled-in-file",
 }
 _PLACE: dict[Cause, str] = {"file": "its file", "provider": "the directory"}
+_HAS_NAMESAKE = (
+    "%s is back in %s, but differs, so it is treated as a new one with the same name. The earlier tokens (%d)"
+    " and role memberships (%d) stay suspended"
+)
 
 
 class FileSealer(Protocol):
@@ -243,8 +247,8 @@ class DepartureService:
         new = self._leavers.observe(
             "provider", found, self._metadata.image, asked_at, alone=self._is_alone, may_end=may_end
         )
-        self._apply()
         self._warn_of_namesakes(new)
+        self._apply()
 
     def round_ended(self, looked_up: Collection[str], is_watched: Callable[[Principal], bool]) -> None:
         """Forgets the provider's users of whom this node will hear no more, and stores the others."""
@@ -316,6 +320,10 @@ class DepartureService:
         self._save_soon()
         seen = list(filter(_is_worth_a_warning, departures))
         new = [each for each in seen if each not in self._logged]
+        provided = self._leavers.present["provider"]
+        replaced = [each for each in new if each.cause == "provider" and each.principal in provided]
+        _warn(replaced, _HAS_NAMESAKE)
+        new = [each for each in new if each.cause != "provider" or each.principal not in provided]
         may_end = self.has_older_node()
         _warn(
             [each for each in new if each.has_entry_id and not may_end],
@@ -339,8 +347,7 @@ class DepartureService:
             new = set(names)
             _warn(
                 [each for each in self._leavers.departures if each.principal in new and each in self._logged],
-                "%s is back in %s, but differs, so it is treated as a new one with the same name. The"
-                " earlier tokens (%d) and role memberships (%d) stay suspended",
+                _HAS_NAMESAKE,
             )
 
     def _save_soon(self) -> None:

@@ -90,6 +90,10 @@ class Standing(NamedTuple):
     entry_ids: tuple[str, ...] = ()
     is_disabled: bool = False
 
+    def is_of_another_entry(self, entry_ids: tuple[str, ...]) -> bool:
+        """A provider without ids cannot tell namesakes apart."""
+        return bool(self.entry_ids and entry_ids) and set(entry_ids).isdisjoint(self.entry_ids)
+
 
 class ClusterView(NamedTuple):
     """What the logins need of the metadata, beside the local users."""
@@ -315,6 +319,7 @@ class ProviderLogins:
             issuer=self.section.name,
             subject=name,
             issued_at_ms=standing.asked_at_ms,
+            entry_ids=standing.entry_ids,
         )
 
     # -- standings -------------------------------------------------------------------------------------------
@@ -437,7 +442,11 @@ class ProviderLogins:
                 observer(user, credential, groups)
         if before is None:
             return
-        if before.groups != standing.groups or before.deny_only_groups != standing.deny_only_groups:
+        is_replaced = standing.is_of_another_entry(before.entry_ids)
+        if is_replaced:  # The former user's password would log in as the new one.
+            self._newest_password.pop(name, None)
+        has_moved = (before.groups, before.deny_only_groups) != (standing.groups, standing.deny_only_groups)
+        if is_replaced or has_moved:
             for changed in self.on_change:
                 changed("the password provider has changed a user")
 
@@ -448,6 +457,8 @@ class ProviderLogins:
         if problem := self.no_longer_valid(credential, subject.groups):
             return problem
         standing = self._standings.get(credential.subject)
+        if standing is not None and standing.is_of_another_entry(credential.entry_ids):
+            return "another entry of the password provider has the user's name"
         if standing is not None and self.groups_of(standing).owner_groups != subject.owner_groups:
             return "the user's deny-only groups have changed"
         return None
