@@ -489,6 +489,7 @@ class ExplainAnswer(TypedDict):
     groups_unknown: str
     refused_by_provider: bool
     roles: list[str]
+    suspended_roles: NotRequired[list[str]]
     scope: list[str] | None
     disabled: bool
     address: str
@@ -549,6 +550,7 @@ class GrantInfo(TypedDict):
     name: str
     source: str
     allows: list[AllowedActions]
+    suspended: NotRequired[bool]
 
 
 class GroupDetails(TypedDict):
@@ -872,6 +874,7 @@ class MemberInfo(TypedDict):
     member: str
     source: str
     where: str
+    suspended: NotRequired[bool]
 
 
 class MirrorPartitionInfo(TypedDict):
@@ -1459,6 +1462,7 @@ class ShowAnswer(TypedDict):
     groups_unknown: str
     refused_by_provider: bool
     roles: list[str]
+    suspended_roles: NotRequired[list[str]]
     scope: list[str] | None
     disabled: bool
     effects: list[EffectInfo]
@@ -1602,6 +1606,7 @@ class TokenInfo(TypedDict):
     namespace: NotRequired[str]
     state: str
     refused: NotRequired[str]
+    suspended: NotRequired[bool]
     scope: list[str] | None
     allowed_cidrs: list[str]
     renewers: list[str]

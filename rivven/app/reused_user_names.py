@@ -65,15 +65,16 @@ def _follow_leavers(s: Services, grants: GrantFinder) -> None:
     def warn_of_new_principals(principals: Collection[str]) -> None:
         if not principals:
             return
-        now_ms = s.clock.now_ms()
         if remembers:
             found = [
-                *grants.tokens_and_roles_held_by(principals, now_ms, ("metadata", "users-file", "issuer")),
+                *grants.memberships_of(principals, ("metadata", "users-file", "issuer")),
+                *_tokens_in_force(s, grants, principals),
                 *grants.rules_naming(principals),
             ]
         else:  # The first files that a node sees were written together with its other settings.
             found = [
-                *grants.tokens_and_roles_held_by(principals, now_ms, ("metadata",)),
+                *grants.memberships_of(principals, ("metadata",)),
+                *_tokens_in_force(s, grants, principals),
                 *grants.acls_of(principals),
             ]
         _warn_of_existing_grants("is new or changed in its file", found)
@@ -96,7 +97,8 @@ def _follow_leavers(s: Services, grants: GrantFinder) -> None:
     service.audit = s.trail.event
     tokens = s.authentication.services.tokens
     assert tokens is not None
-    tokens.suspended = grants.suspended_tokens = service.suspended_tokens
+    tokens.suspended = service.suspended_tokens
+    s.tokens.is_suspended = lambda token_id: token_id in service.suspended_tokens
     service.recheck_sessions = lambda: s.sessions.recheck_soon("")
     service.start()
     remembers = True
@@ -121,10 +123,16 @@ def _follow_stored_users(s: Services, grants: GrantFinder) -> None:
                     known.update(s.metadata.image.of(ScramCredentials).users())
         if new:
             _warn_of_existing_grants(
-                "was created", [*grants.tokens_of(new, s.clock.now_ms()), *grants.rules_naming(new)]
+                "was created", [*_tokens_in_force(s, grants, new), *grants.rules_naming(new)]
             )
 
     s.metadata.on_commit(on_commit)
+
+
+def _tokens_in_force(
+    s: Services, grants: GrantFinder, principals: Collection[str]
+) -> Iterable[tuple[str, str]]:
+    return grants.tokens_of(principals, s.clock.now_ms(), s.tokens.is_suspended, with_suspended=False)
 
 
 def _warn_of_existing_grants(what: str, grants: Iterable[tuple[str, str]]) -> None:

@@ -151,6 +151,12 @@ class Explainer:
         """The roles of a subject."""
         return roles_of_subject(self._roles, subject)
 
+    def suspended_roles_of(self, subject: Subject) -> tuple[str, ...]:
+        """The further roles that a subject would have without suspensions."""
+        in_force = self.roles_of(subject)
+        every = self.roles_of(replace(subject, with_suspended_roles=True))
+        return tuple(role for role in every if role not in in_force)
+
     # -- one question ----------------------------------------------------------------------------------------
 
     def explain(self, subject: Subject, action: Action, *, anywhere: bool = True) -> Account:

@@ -33,6 +33,8 @@ RIGHTS_LISTED_MAX = 100
 MEMBERS_COMPARED = 100
 """Of a larger role, only so many members are checked for other sources, and the answer says so."""
 
+_SUSPENDED = " (suspended)"
+
 _SOURCES = {
     "file": "the roles file",
     "users-file": "the users file",
@@ -64,7 +66,6 @@ class GrantFinder:
         self._image = image
         self._roles = roles
         self._chain = chain
-        self.suspended_tokens: Container[str] = ()
 
     # -- what applies to a name ------------------------------------------------------------------------------
 
@@ -74,6 +75,9 @@ class GrantFinder:
             yield self._describe_super_user(f"User:{user}")
         own = self._roles.roles_of(user, tuple(groups))
         yield from (f"role {role}" for role in own)
+        yield from (
+            f"role {role}{_SUSPENDED}" for role in self._roles.suspended_roles_of(user, tuple(groups))
+        )
         members = {f"User:{user}", *(f"Group:{group}" for group in groups)}
         named = {"User:*", *members, *(f"Role:{role}" for role in own)}
         for image, in_realm in self._realm_images():
@@ -142,28 +146,33 @@ class GrantFinder:
             rules = (rule for rule in image.of(Acls).bindings if rule.principal in wanted)
             yield from ((rule.principal, _describe_acl(rule, in_realm)) for rule in rules)
 
-    def tokens_and_roles_held_by(
-        self, principals: Collection[str], now_ms: int, sources: Container[str]
+    def memberships_of(
+        self, principals: Collection[str], sources: Container[str]
     ) -> Iterator[tuple[str, str]]:
-        """Yields (principal, line) for tokens, users' stored roles, and roles' members from `sources`."""
+        """Yields (principal, line) for users' active stored roles, and roles' members from `sources`."""
         wanted = set(principals)
         for binding in self._roles.bindings():
             if binding.member in wanted and binding.source == "metadata":
                 yield binding.member, f"role {binding.role}"
             if f"Role:{binding.role}" in wanted and binding.source in sources:
                 yield f"Role:{binding.role}", f"member {member_text(binding.member)}"
-        yield from self.tokens_of(wanted, now_ms)
 
     def members_of(self, role: str) -> Iterator[str]:
-        for binding in self._bindings():
+        for binding in self._bindings(with_suspended=True):
             if binding.role == role:
                 line = f"member {member_text(binding.member)}, through {source_text(binding)}"
                 if binding.source == "file" and self._roles.find(role) is None:
                     line += ", which the broker refuses at its next start while there is no such role"
-                yield line
+                yield line + (_SUSPENDED if binding.suspended else "")
 
     def tokens_of(
-        self, principals: Collection[str], now_ms: int, *, owned: bool = True
+        self,
+        principals: Collection[str],
+        now_ms: int,
+        is_suspended: Callable[[str], bool],
+        *,
+        owned: bool = True,
+        with_suspended: bool = True,
     ) -> Iterator[tuple[str, str]]:
         """Yields (principal, line) for the valid tokens that a user has made for others or, with `owned`,
         has itself, and for those whose scope names a role.
@@ -172,11 +181,12 @@ class GrantFinder:
         if self._roles.in_namespace:
             image = self._image().realms.images[self._roles.realm.partition("/")[0]]
         for token in image.of(Tokens):
-            if token.state(now_ms) != "active" or token.token_id in self.suspended_tokens:
+            mark = _SUSPENDED if is_suspended(token.token_id) else ""
+            if token.state(now_ms) != "active" or (mark and not with_suspended):
                 continue
             if self._roles.in_namespace and token.namespace != self._roles.realm:
                 continue
-            line = f"API token {token.token_id} of {member_text(str(token.owner))}"
+            line = f"API token {token.token_id} of {member_text(str(token.owner))}{mark}"
             if str(token.owner) in principals:
                 if owned:
                     yield str(token.owner), line
@@ -284,8 +294,8 @@ class GrantFinder:
             for namespace in image.realms.namespaces_of(self._roles.realm):
                 yield image.realms.images[namespace.name], f" in {realm_text(namespace.name)}"
 
-    def _bindings(self) -> Iterator[RoleBinding]:
-        yield from self._roles.bindings()
+    def _bindings(self, *, with_suspended: bool = False) -> Iterator[RoleBinding]:
+        yield from self._roles.listed_bindings() if with_suspended else self._roles.bindings()
         for image, in_realm in islice(self._realm_images(), 1, None):
             yield from (
                 RoleBinding(*pair, "metadata", in_realm.strip()) for pair in image.of(Roles).bindings()

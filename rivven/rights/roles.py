@@ -57,6 +57,7 @@ class RoleBinding:
     member: str
     source: Literal["file", "metadata", "users-file", "issuer", "tenant"]
     where: str = ""
+    suspended: bool = False
 
 
 @dataclass(frozen=True, slots=True)
@@ -317,7 +318,7 @@ class RoleDirectory:
         return [*self._file.bindings, *self._of_issuers]
 
     def bindings(self) -> list[RoleBinding]:
-        """Every binding: of the file, of identity providers, of the metadata, of the users file."""
+        """Every binding in force: of the file, of identity providers, of the metadata, of the users file."""
         found = self.configured_bindings()
         store = self._store()
         if store is not None:
@@ -330,6 +331,15 @@ class RoleDirectory:
                     RoleBinding(role, f"User:{name}", "users-file") for role in self._users.roles_of(name)
                 ]
         return found
+
+    def listed_bindings(self) -> list[RoleBinding]:
+        """The bindings in force, and then the suspended ones. Those can return, so no listing hides them."""
+        store = self._store()
+        stored = store.bindings() if store is not None and self.suspended else ()
+        suspended = [
+            RoleBinding(*pair, "metadata", suspended=True) for pair in stored if pair in self.suspended
+        ]
+        return self.bindings() + suspended
 
     def rules(self) -> tuple[int, tuple[AclBinding, ...]]:
         """The permissions of all roles as ACLs whose principal is ``Role:name``, and their version. This is a

@@ -37,7 +37,7 @@ from rivven_cli.output import warn
 from rivven_cli.unconfirmed_revocations import confirming_revocation
 from rivven_client.admin import dry_runs, rest, security
 from rivven_client.admin.security import Rule
-from rivven_client.failures import NotAllowed, Refused
+from rivven_client.failures import ClientFailed, FailureKind, NotAllowed, Refused
 from rivven_shared.names import never_matches
 from rivven_shared.names.hosts import check_host, is_range
 from rivven_shared.names.principals import why_principal_never_matches
@@ -266,10 +266,14 @@ class RoleHandler(Handler):
 
     def exported(self) -> list[Members]:
         found, members = [], dict[str, list[str]]()
-        for key in sorted(MemberHandler(self.site).present(None)):
+        for key, state in sorted(MemberHandler(self.site).present(None).items()):
             name, member = member_of(key)
             if _worth_exporting(f"{member} of {name}", why_principal_never_matches(member)):
                 members.setdefault(name, []).append(member)
+                if is_suspended(state):
+                    self.remarks.append(
+                        f"the member {member} of {name} is suspended; elsewhere, this file would grant it"
+                    )
         for (_, _, name), role in sorted(self.present(None).items()):
             own: Members = {}
             if self._sources[name] == "metadata":
@@ -337,6 +341,11 @@ def member_of(key: ResourceKey) -> tuple[str, str]:
     return role, principal[0].lower() + principal[1:]
 
 
+def is_suspended(membership: Members | None) -> bool:
+    """Whether an existing membership grants nothing, because its user or role has left its source."""
+    return membership is not None and "suspended" in membership
+
+
 class MemberHandler(Handler):
     """Treats each role membership as its own resource, so that several apply sets can grant one role."""
 
@@ -346,13 +355,22 @@ class MemberHandler(Handler):
         return iter(())  # Members are declared inside their role's entry.
 
     def present(self, keys: Collection[ResourceKey] | None) -> dict[ResourceKey, Members]:
-        site = self.site
-        return {
-            ResourceKey(self.kind, site.realm, f"{role['name']} {parse_member(each['member'])}"): {}
-            for role in rest.list_roles(site.api, realm=site.realm)
-            for each in rest.list_members(site.api, role["name"], realm=site.realm)
-            if keys is not None or each["source"] == "metadata"
-        }
+        site, found = self.site, dict[ResourceKey, Members]()
+        defined = [role["name"] for role in rest.list_roles(site.api, realm=site.realm)]
+        # A role that has left the roles file is not listed, but its suspended members remain.
+        missing = set() if site.realm else {member_of(key)[0] for key in keys or ()}.difference(defined)
+        for role in (*defined, *sorted(missing)):
+            try:
+                members = list(rest.list_members(site.api, role, realm=site.realm))
+            except ClientFailed as failure:
+                if role in missing and failure.kind is FailureKind.NOT_FOUND:
+                    continue
+                raise
+            for each in members:
+                if keys is not None or each["source"] == "metadata":
+                    key = ResourceKey(self.kind, site.realm, f"{role} {parse_member(each['member'])}")
+                    found[key] = {"suspended": True} if each.get("suspended") else {}
+        return found
 
     def complete(self, wanted: DeclaredResource, before: Members | None) -> None:
         _check_can_match(why_principal_never_matches(member_of(wanted.key)[1]), wanted, before is not None)
@@ -369,6 +387,14 @@ class MemberHandler(Handler):
                 warn(line)
         else:
             rest.add_members(site.api, role, [member], realm=site.realm)
+
+    def end_suspended(self, key: ResourceKey) -> None:
+        try:
+            rest.remove_member(self.site.api, *member_of(key), realm=self.site.realm)
+        except ClientFailed as failure:
+            # The broker may have been faster, and a file may give the role too.
+            if failure.kind not in (FailureKind.NOT_FOUND, FailureKind.EXISTS):
+                raise
 
     def shown(self, key: ResourceKey) -> str:
         return "{1} of {0}".format(*member_of(key))

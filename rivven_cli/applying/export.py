@@ -12,15 +12,17 @@ from rivven_client.failure_codes import FailureCode
 from rivven_client.failures import ClientFailed, FailureKind
 
 
-def export_resources(session: CliSession) -> dict[str, list[Members]]:
+def export_resources(session: CliSession) -> tuple[dict[str, list[Members]], list[str]]:
+    """Returns the file's lists, and remarks about their entries."""
     site, found = ApplySite(session), {}
-    for section, handler in SECTIONS.items():
+    handlers = {section: handler(site) for section, handler in SECTIONS.items()}
+    for section, handler in handlers.items():
         # A root reader may be unable to list tenants, and a namespace administrator to list users.
         above = section in ("tenants", "namespaces") or (section == "users" and "/" in site.realm)
         try:
             if above and not (site.tenant and section == "tenants"):  # Asking leaves no denial.
                 site.require(site.tenant, "DESCRIBE" if site.tenant else "ALTER")
-            found[section] = handler(site).exported()
+            found[section] = handler.exported()
         except ClientFailed as failure:
             if failure.code == FailureCode.NO_SUCH_ROUTE:  # An older broker lacks this resource kind.
                 continue
@@ -33,6 +35,7 @@ def export_resources(session: CliSession) -> dict[str, list[Members]]:
         if mirrors and found.get("schemas"):
             del found["schemas"]
             warn("the file leaves out schemas, because they would take the ids that a bridge has to copy")
-    for line in describe_omissions(site, found):
+    remarks = [line for handler in handlers.values() for line in handler.remarks]
+    for line in (*remarks, *describe_omissions(site, found)):
         warn(line)
-    return {section: entries for section, entries in found.items() if entries} or {"topics": []}
+    return {section: entries for section, entries in found.items() if entries} or {"topics": []}, remarks

@@ -86,7 +86,16 @@ def _find_super_users(site: ApplySite, _: Exported) -> Iterator[str]:
 def _find_tokens(site: ApplySite, _: Exported) -> Iterator[str]:
     for each in rest.list_tokens(site.api):
         if each["state"] == "active":
-            yield f"the API token {each['name']} of {each['owner']}"
+            kind = "suspended API token" if each.get("suspended") else "API token"
+            yield f"the {kind} {each['name']} of {each['owner']}"
+
+
+def _find_members_of_departed_roles(site: ApplySite, _: Exported) -> Iterator[str]:
+    """No file could be applied with them, because their role has left the roles file."""
+    defined = {f"role:{each['name']}" for each in rest.list_roles(site.api)}
+    for each in rest.audit_grants(site.api):
+        if each.get("suspended") and each["name"] not in defined:
+            yield f"the suspended member {each['holder']} of {each['name'].removeprefix('role:')}"
 
 
 def _find_tenant_wide_rights(site: ApplySite, _: Exported) -> Iterator[str]:
@@ -165,7 +174,11 @@ STORED: Mapping[str, StoredKind] = {
     "UserSettingsFamily": StoredKind(("users",), (Omission("super users", _find_super_users, "root"),)),
     "Acls": StoredKind(("acls",)),
     "Roles": StoredKind(
-        ("roles",), (Omission("rights in the whole tenant", _find_tenant_wide_rights, "tenant"),)
+        ("roles",),
+        (
+            Omission("rights in the whole tenant", _find_tenant_wide_rights, "tenant"),
+            Omission("suspended members", _find_members_of_departed_roles, "root"),
+        ),
     ),
     "QuotaFamily": StoredKind(("quotas",)),
     "DataRules": StoredKind(

@@ -11,7 +11,7 @@ import click
 
 from rivven.cluster.metadata.ownership.notes import LEFT, Note
 from rivven.errors import RivvenError
-from rivven_cli.applying.access import rule_of
+from rivven_cli.applying.access import is_suspended, rule_of
 from rivven_cli.applying.files import LocatedEntry
 from rivven_cli.applying.handlers import HANDLERS, SECTIONS
 from rivven_cli.applying.plan_checks import check_quotas, check_rights
@@ -68,6 +68,7 @@ class ApplyPlan:
         self.rules = cast(RuleHandler, self.handlers["rule"])
         self.wanted = self._declared_resources(entries)
         self.existing: set[ResourceKey] = set()
+        self._suspended: set[ResourceKey] = set()
         self.set: NamedSet | None = None
         """The set that --name names."""
         self.marks: dict[ResourceKey, str] = {}
@@ -93,8 +94,12 @@ class ApplyPlan:
         self.taken = self._find_taken([each for each in others if each.name in take_over])
         """The resources that --take-over moves into the set, each with its owners so far."""
         self._regranted = self._grant_again(planned)
+        self.replaced = self._replace_suspended(planned)
+        """The suspended memberships that are granted anew."""
         self.unowned = self._find_unowned(planned)
         """The users and rights that have left the files, and stay because the set has not created them."""
+        self.suspended = self._find_suspended(planned)
+        """The suspended memberships that stay, of those that the files list or have listed."""
         self.notes = self._list_due_notes(planned, prune=prune)
         """The notes that the set has after this apply."""
         for change in planned.values():
@@ -107,6 +112,9 @@ class ApplyPlan:
             check_quotas(site, planned)
             check_rights(site, planned.values())
             changes, own = self._sort_changes(planned)
+        for change in changes:
+            if change.key in self._suspended and change.wanted is None:
+                change.add_notes(["suspended"])
         with _translating_errors("rules: "):
             self.changes = self._place_rules(changes, own)
         warn_of_unknown_names(site, self.wanted)
@@ -203,6 +211,23 @@ class ApplyPlan:
                 found.add(key)
         return found
 
+    def _replace_suspended(self, planned: dict[ResourceKey, PlannedChange]) -> set[ResourceKey]:
+        """Plans to grant anew the listed memberships that end because the plan creates a leaver's namesake.
+        Returns their keys.
+        """
+        found = set()
+        for key in sorted(self._suspended & self.wanted.keys()):
+            if any(each in planned and planned[each].before is None for each in self._parts_of(key)):
+                note = "it replaces the suspended membership of an earlier user or role of this name"
+                planned.setdefault(key, PlannedChange(key, None, self.wanted[key], note=note))
+                found.add(key)
+        return found
+
+    def _parts_of(self, membership: ResourceKey) -> tuple[ResourceKey, ResourceKey]:
+        """Returns the keys of a membership's role and user."""
+        role = ResourceKey("role", membership.realm, membership.name.partition(" ")[0])
+        return role, self._user_of(membership)
+
     def _user_of(self, membership: ResourceKey) -> ResourceKey:
         return ResourceKey("user", self.site.tenant, membership.name.partition(" ")[2].removeprefix("User:"))
 
@@ -210,6 +235,13 @@ class ApplyPlan:
         noted = {key_of(note.resource) for note in (self.set.notes if self.set else ())}
         left = {key for key in noted - self._listed.keys() - self.marks.keys() if key.kind in _RIGHTS}
         return [key for key in self._still_present(left) if not self._is_pruned_indirectly(key, planned)]
+
+    def _find_suspended(self, planned: Planned) -> list[ResourceKey]:
+        left = [key for key in (*self.kept, *self.spared, *self.unowned) if key.kind == "member"]
+        with _translating_errors("members: "):
+            present = self.handlers["member"].present(left) if left else {}
+        listed = self._suspended.intersection(self.wanted).difference(planned)
+        return sorted(listed.union(key for key in left if is_suspended(present.get(key))))
 
     def _still_present(self, keys: set[ResourceKey]) -> list[ResourceKey]:
         found: set[ResourceKey] = set()
@@ -220,9 +252,8 @@ class ApplyPlan:
 
     def _is_pruned_indirectly(self, key: ResourceKey, planned: Planned) -> bool:
         """Whether this is a membership whose role or user is pruned."""
-        role = ResourceKey("role", key.realm, key.name.partition(" ")[0])
         return key.kind == "member" and any(
-            each in planned and planned[each].wanted is None for each in (role, self._user_of(key))
+            each in planned and planned[each].wanted is None for each in self._parts_of(key)
         )
 
     def gets_label(self, change: PlannedChange) -> bool:
@@ -251,6 +282,8 @@ class ApplyPlan:
             with _translating_errors(f"{kind}s: "):
                 present = handler.present(keys) if keys else {}
             self.existing |= present.keys()
+            if kind == "member":
+                self._suspended = {key for key, state in present.items() if is_suspended(state)}
             for key in keys:
                 change = PlannedChange(key, present.get(key), self.wanted.get(key))
                 if change.wanted is not None:

@@ -10,7 +10,14 @@ from typing import TYPE_CHECKING, NamedTuple
 
 from rivven.core.permission_actions import Permit, grants_of, parse_member
 from rivven.types import Operation, ResourceType
-from rivven_cli.applying.access import AclHandler, MemberHandler, RoleHandler, UserHandler, rule_of
+from rivven_cli.applying.access import (
+    AclHandler,
+    MemberHandler,
+    RoleHandler,
+    UserHandler,
+    is_suspended,
+    rule_of,
+)
 from rivven_cli.applying.resources import ApplySite, Members, PlannedChange, ResourceKey
 from rivven_client.admin import rest, security
 from rivven_client.failures import ClientFailed, FailureKind
@@ -57,7 +64,8 @@ def _rights_view(things: Things, site: ApplySite) -> RightsView:
         # A membership's name is `ROLE MEMBER`. It gives nothing if its role is not among `things`.
         elif key.kind == "member" and ResourceKey("role", key.realm, key.name.partition(" ")[0]) in things:
             role, _, member = key.name.partition(" ")
-            view.roles.setdefault(member, set()).add(f"Role:{role}")
+            if not is_suspended(members):
+                view.roles.setdefault(member, set()).add(f"Role:{role}")
         elif key.kind == "role" and key.realm == site.tenant:
             permits = (Permit(each["resource"], tuple(each["actions"])) for each in members["permissions"])
             for operation, pattern in (grant for permit in permits for grant in grants_of(permit)):

@@ -201,6 +201,8 @@ class Handler(ABC):
         self.site = site
         self.etags: dict[str, str] = {}
         """The ETags from which the plan was made, so that it undoes no later change of somebody else."""
+        self.remarks: list[str] = []
+        """What the entries from `exported` cannot say about their resources."""
 
     @abstractmethod
     def wanted(self, entry: Any, folder: Path) -> Iterator[DeclaredResource]:

@@ -13,6 +13,7 @@ import click
 from rivven.cluster.metadata.ownership.labels import MARKS_PER_STEP_MAX
 from rivven.cluster.metadata.ownership.notes import Note
 from rivven.text import json_text, visible
+from rivven_cli.applying.access import MemberHandler, is_suspended
 from rivven_cli.applying.files import LocatedEntry
 from rivven_cli.applying.handlers import HANDLERS
 from rivven_cli.applying.plan import ApplyPlan
@@ -50,7 +51,14 @@ def show_sets(session: CliSession, name: str | None, output: str) -> None:
             Exit.NOT_FOUND,
         )
     shown = {handler.kind: handler(site).shown for handler in HANDLERS}
-    rows = [{"kind": key.kind, "name": shown.get(key.kind, str)(key)} for key in keys]
+    members = [key for key in keys if key.kind == "member"]
+    present = MemberHandler(site).present(members) if members else {}
+    rows: list[dict[str, Any]] = []
+    for key in keys:
+        row: dict[str, Any] = {"kind": key.kind, "name": shown.get(key.kind, str)(key)}
+        if is_suspended(present.get(key)):
+            row |= {"name": f"{row['name']} (suspended)"} if output == "table" else {"suspended": True}
+        rows.append(row)
     show_rows(output, rows, ("kind", "name"))
 
 
@@ -97,6 +105,8 @@ def apply_entries(
             rows = [_row(plan, change) | {"done": at < runner.done} for at, change in enumerate(plan.changes)]
             facts: dict[str, Any] = {"set": name, "dry_run": dry_run, "changes": rows, "unchanged": unchanged}
             facts["not_owned"] = [*map(plan.shown, plan.unowned)]
+            if plan.suspended:
+                facts["suspended"] = [*map(plan.shown, plan.suspended)]
             facts["needed_by_others"] = _rows_with_sets(plan, plan.spared)
             facts["taken_over"] = [
                 row | {"done": runner.has_taken_over} for row in _rows_with_sets(plan, plan.taken)
@@ -133,6 +143,8 @@ def _warn_of_unknown_set(plan: ApplyPlan) -> None:
 
 
 def _warn_of_what_stays(plan: ApplyPlan) -> None:
+    for key in plan.suspended:
+        warn(f"{plan.shown(key)} is suspended, and counts again if the same user or role returns")
     for key, sets in plan.spared.items():
         what = "it is" if any(each.needs(key) for each in sets) else "it guards something that is"
         warn(f"{plan.shown(key)} has left the files, but stays: {what} needed by {titles_of(sets)}")
@@ -228,6 +240,8 @@ class ApplyRunner:
 
     def _apply_changes(self, changes: list[PlannedChange]) -> None:
         plan, handler = self._plan, self._plan.handlers[changes[0].key.kind]
+        for key in plan.replaced.intersection(each.key for each in changes):
+            MemberHandler(plan.site).end_suspended(key)  # First, because its end would drop the new claim.
         new = [each.key for each in changes if plan.gets_label(each)]
         self._update_ownership_labels(
             dict.fromkeys(new, "claimed"), [each.key for each in changes if each.wanted is None]

@@ -129,7 +129,8 @@ def list_(session: CliSession, owner: str | None, creator: str | None, all_: boo
     tokens.sort(key=lambda token: (token["owner"], token["name"]))
     show_rows(output, [_row(token) for token in tokens], _COLUMNS)
     for token in refused:
-        warn(f"warning: the token {token['id']} is refused: {token['refused']}")
+        state = "suspended" if token.get("suspended") else "refused"
+        warn(f"warning: the token {token['id']} is {state}: {token['refused']}")
 
 
 @token.command("revoke")
@@ -193,7 +194,10 @@ def rotate(session: CliSession, token_: str, overlap: int, dry_run: bool, output
             output, f"give up the secret of token {found['name']} ({found['id']})", {"id": found["id"]}
         )
         return
-    _hand_over_secret(output, rest.rotate_token(session.admin, found["id"], body=body))
+    answer = rest.rotate_token(session.admin, found["id"], body=body)
+    reason = answer["info"].get("refused")
+    warning = f"warning: the token is refused, also with its new secret: {reason}" if reason else ""
+    _hand_over_secret(output, answer, warning=warning)
 
 
 def _active_tokens(session: CliSession) -> list[TokenInfo]:

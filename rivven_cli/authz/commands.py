@@ -231,6 +231,7 @@ def describe(session: CliSession, principal: str | None, output: str) -> None:
     if answer.get("groups_unknown"):
         facts["groups"] = "unknown"
     facts["deny-only groups"] = answer.get("deny_only_groups") or None
+    facts["suspended roles"] = answer.get("suspended_roles")
     facts["disabled"] = answer.get("disabled") or None
     show_one(output, {name: value for name, value in facts.items() if value is not None})
     show_rows(output, answer["effects"], _EFFECT_COLUMNS)
@@ -277,6 +278,7 @@ def _print_explanation(answer: ExplainAnswer, options: list[str], *, are_groups_
         "groups": answer.get("groups"),
         "deny-only groups": answer.get("deny_only_groups"),
         "roles": answer.get("roles"),
+        "suspended roles": answer.get("suspended_roles"),
         "scope": answer.get("scope"),
     }
     for label, values in lists.items():

@@ -7,6 +7,7 @@ from pathlib import Path
 
 import click
 
+from rivven.text import visible
 from rivven_cli.output import dry_run_option, output_option, show_one
 from rivven_cli.session import CliSession, pass_session
 
@@ -114,4 +115,8 @@ def export(session: CliSession, output: str) -> None:
     """Print the resources as a file for `rivven apply`, and name what it leaves out."""
     from rivven_cli.applying.export import export_resources
 
-    show_one(output, export_resources(session))
+    resources, remarks = export_resources(session)
+    show_one(output, resources)
+    if output == "yaml":
+        for remark in remarks:
+            click.echo(f"# {visible(remark)}")

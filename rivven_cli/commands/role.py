@@ -113,9 +113,18 @@ def list_(session: CliSession, output: str) -> None:
 def describe(session: CliSession, name: str, output: str) -> None:
     """Show a role and who has it."""
     found = rest.get_role(session.admin, name)
-    members = [member["member"] for member in rest.list_members(session.admin, name)]
     permissions = [_format_permission(permission) for permission in found["permissions"]]
-    show_one(output, {**found, "permissions": permissions, "members": members})
+    show_one(output, {**found, "permissions": permissions, **_describe_members(session, name, output)})
+
+
+def _describe_members(session: CliSession, name: str, output: str) -> dict[str, list[str]]:
+    """A table marks the suspended members. For a program they are named again, so `members` stays plain."""
+    found = list(rest.list_members(session.admin, name))
+    members = [each["member"] for each in found]
+    suspended = [each["member"] for each in found if each.get("suspended")]
+    if output == "table":
+        return {"members": [f"{each} (suspended)" if each in suspended else each for each in members]}
+    return {"members": members} | ({"suspended_members": suspended} if suspended else {})
 
 
 @role.command("delete")
@@ -132,11 +141,9 @@ def delete(session: CliSession, name: str, yes: bool, dry_run: bool, output: str
             raise CommandFailed(
                 f"role {name} cannot be deleted by a command, because its source is {source}", "", Exit.EXISTS
             )
-        members = [member["member"] for member in rest.list_members(session.admin, name)]
-        facts = {"role": name, "members": members}
-        report_done(
-            output, f"role {name} would go, and be taken from {', '.join(members) or 'nobody'}", facts
-        )
+        facts = _describe_members(session, name, output)
+        members = ", ".join(facts["members"]) or "nobody"
+        report_done(output, f"role {name} would go, and be taken from {members}", {"role": name, **facts})
         return
     confirm(f"Delete role {name} and take it from everybody?", yes)
     effect = AccessChange(session)

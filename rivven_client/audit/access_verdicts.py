@@ -131,7 +131,7 @@ class AccessJudge:
         spare_rows: list[Item] = []
         for grant, state in self._judge_by_use(grants):
             row = {key: grant[key] for key in ("kind", "namespace", "holder", "name")}
-            row |= _apply_objection(state, self._objections.against_grant(grant))
+            row |= _mark_suspension(_apply_objection(state, self._objections.against_grant(grant)), grant)
             rows.append(row)
             if grant["kind"] == "acl" and row["state"] in (USED, NEEDED):
                 used_acls.append(grant)
@@ -259,7 +259,8 @@ class AccessJudge:
             }
             row["name"] = f"{token['name']} ({token['id']})"
             state = self._verdict_fields(last, doubt, made, [REQUESTS, LOGINS])
-            yield row | _apply_objection(state, self._objections.against_token(token["id"], owner))
+            state = _apply_objection(state, self._objections.against_token(token["id"], owner))
+            yield row | _mark_suspension(state, token)
 
     def users(self, users: Iterable[Item], token_rows: Iterable[Item], *, all_tokens: bool) -> Iterator[Item]:
         """Yields each user's row. Deleting a user ends its tokens, whose verdicts are in `token_rows`.
@@ -297,8 +298,15 @@ def mark_later_use(rows: Iterable[Item], later_rows: Iterable[Item]) -> list[Ite
         objection = None
         if row["state"] == UNUSED and later["state"] == USED:
             objection = Objection(f"it was used after the period, at {later['last_used']}")
-        kept.append(_apply_objection(row, objection))
+        kept.append(_mark_suspension(_apply_objection(row, objection), row) if objection else row)
     return kept
+
+
+def _mark_suspension(state: Item, held: Item) -> Item:
+    """Returns a verdict's fields, which say so if the membership or token `held` is suspended."""
+    if not held.get("suspended"):
+        return state
+    return state | {"suspended": True, "note": "; ".join(filter(None, ("it is suspended", state["note"])))}
 
 
 def _apply_objection(state: Item, objection: Objection | None) -> Item:

@@ -10,9 +10,11 @@ from rivven.config.audit import EVENT_NAMES
 from rivven.errors import ErrorCode
 from rivven.protocol import messages as m
 from rivven.protocol.api import APIS, ApiKey
+from tests.cli.in_process import Terminal
 from tests.conformance.answers import Names, error_codes
 from tests.conformance.calls import CALLS
 from tests.conformance.client import batch, fresh
+from tests.conformance.scram import scram_hash
 from tests.conformance.sharing import describe_offsets
 from tests.conformance.transactional import Transactional
 from tests.generated.access.kafka_probes import kafka_probes
@@ -24,6 +26,7 @@ from tests.shipped.broker import QUICK_DECOYS
 
 WRITE = "write topic:payroll"
 WRITING = {"permissions": [{"resource": "topic:payroll", "actions": ["produce"]}]}
+HASH = scram_hash("unused")
 POLICIES = """
 @id("role") forbid (principal in Role::"forbidden", action, resource is Topic);
 @id("group") forbid (principal in Group::"forbidden", action, resource is Topic);
@@ -47,6 +50,7 @@ def site(tmp_path_factory):
     # Otherwise each of the many changes of ACLs waits for the audit file.
     audit = {"events": [name for name in EVENT_NAMES if not name.startswith("acl")]}
     site.broker.change(authorization=authorization, audit=audit, **QUICK_DECOYS)
+    site.broker.change(auth={"users_file": str(site.write("users.yaml", {"users": {}}))})
     with site.issuer, site.broker.unharmed() as broker:
         site.admin = Session(broker, Secret(SCRAM, broker.admin))
         with closing(site.admin):
@@ -222,6 +226,66 @@ def test_suspended_role_grants_nothing(site, user):
     assert may_write(user)
     write_roles(site, {})
     assert not may_write(user)
+
+
+def write_users(site, *names):
+    """Replaces the users file, and waits until the broker has read it."""
+    marker = fresh("marker")
+    site.write("users.yaml", {"users": {name: {"password_hash": HASH} for name in (marker, *names)}})
+    site.broker.until(lambda: site.admin.ask("GET", f"/v1/users/{marker}").status == 200)
+
+
+def apply_set(site, name, **document):
+    return Terminal(site.broker).json(f"apply -f {site.write('set.yaml', document)} --name {name} --prune")
+
+
+def members_of(site, role):
+    """Says of each member whether it is suspended."""
+    found = site.admin.must("GET", f"/v1/roles/{role}/members")["items"]
+    return {each["member"]: each.get("suspended", False) for each in found}
+
+
+def test_prune_revokes_the_suspended_membership_of_a_user(site):
+    write_users(site, "lea")
+    apply_set(site, "leavers", roles=[{"name": "readonly", "members": ["user:lea"]}])
+    write_users(site)
+    assert members_of(site, "readonly") == {"user:lea": True}
+    [change] = apply_set(site, "leavers", roles=[])["changes"]
+    assert (change["action"], change["note"]) == ("delete", "suspended")
+    write_users(site, "lea")
+    assert members_of(site, "readonly") == {}
+
+
+@pytest.mark.medium
+def test_prune_revokes_the_suspended_membership_of_a_role(site, user):
+    write_roles(site, {"paused": WRITING})
+    apply_set(site, "paused", roles=[{"name": "paused", "members": [f"user:{user.name}"]}])
+    assert may_write(user)
+    write_roles(site, {})
+    assert members_of(site, "paused") == {f"user:{user.name}": True}
+    assert (
+        f"leaves out the suspended member user:{user.name} of paused" in Terminal(site.broker)("export").err
+    )
+    apply_set(site, "paused", roles=[])
+    write_roles(site, {"paused": WRITING})
+    assert not may_write(user)
+
+
+@pytest.mark.medium
+def test_apply_that_creates_a_leavers_namesakes_grants_anew_and_owns_that(site):
+    role = {"name": "moved", "members": ["group:movers"]}
+    roles = [role, {"name": "consumer", "members": ["user:max"]}]
+    write_users(site, "max")
+    write_roles(site, {"moved": WRITING})
+    apply_set(site, "moved", roles=roles)
+    write_users(site)
+    write_roles(site, {})
+    role |= WRITING
+    apply_set(site, "moved", roles=roles, users=[{"name": "max"}])
+    assert members_of(site, "moved") == {"group:movers": False}
+    assert members_of(site, "consumer") == {"user:max": False}
+    apply_set(site, "moved", roles=[{"name": "moved"}], users=[{"name": "max"}])
+    assert members_of(site, "moved") == members_of(site, "consumer") == {}
 
 
 @pytest.mark.parametrize("group", ["denied", "forbidden"], ids=["acl", "cedar"])

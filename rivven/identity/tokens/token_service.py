@@ -160,6 +160,8 @@ class TokenService:
         self.lookup: NameLookup | None = None
         self.why_refused: Callable[[Token], str | None] = lambda _token: None
         """Returns why an active token cannot log in now, or None."""
+        self.is_suspended: Callable[[str], bool] = lambda _token_id: False
+        """Whether a token's owner has left its source, and may return."""
         self._derivations = asyncio.Semaphore(DERIVATIONS_MAX)
         self._deriving = WeakValueDictionary[Hashable, asyncio.Lock]()
         """Lets only one key derivation of each principal wait for the shared semaphore, so that principals

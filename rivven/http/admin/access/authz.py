@@ -70,6 +70,9 @@ GROUPS_MAX = 100
 
 _REALM = "The tenant or namespace whose rules answer."
 _DENY_ONLY = "Further groups, whose denials apply, but whose grants do not."
+_SUSPENDED = (
+    "Roles that grant nothing while the user or the role is away from its source. Their denials apply."
+)
 _REFUSED = "Whether the password provider has no such user, or has disabled it."
 _GROUPS_UNKNOWN = "Why the user's groups cannot be known, so that this answer leaves them out; or empty."
 
@@ -168,6 +171,7 @@ class ExplainAnswer(BaseModel):
     groups_unknown: str = Field(description=_GROUPS_UNKNOWN)
     refused_by_provider: bool = Field(description=_REFUSED)
     roles: list[str]
+    suspended_roles: list[str] = Field(default=[], description=_SUSPENDED, exclude_if=lambda value: not value)
     scope: list[str] | None
     disabled: bool = Field(description="Whether the user is disabled, and so cannot use any right.")
     address: str
@@ -228,6 +232,7 @@ class ShowAnswer(BaseModel):
     groups_unknown: str = Field(description=_GROUPS_UNKNOWN)
     refused_by_provider: bool = Field(description=_REFUSED)
     roles: list[str]
+    suspended_roles: list[str] = Field(default=[], description=_SUSPENDED, exclude_if=lambda value: not value)
     scope: list[str] | None
     disabled: bool = Field(description="Whether the user is disabled, and so cannot use any right.")
     effects: list[EffectInfo]
@@ -308,6 +313,7 @@ class AuthzRoutes:
             groups_unknown="" if who is None else who.why_unknown,
             refused_by_provider=who is not None and who.state == "refused",
             roles=list(explainer.roles_of(subject)),
+            suspended_roles=list(explainer.suspended_roles_of(subject)),
             scope=None if subject.scope is None else list(subject.scope),
             disabled=is_disabled(call, self._realms, subject),
             address=subject.host,
@@ -370,6 +376,7 @@ class AuthzRoutes:
             groups_unknown="" if who is None else who.why_unknown,
             refused_by_provider=who is not None and who.state == "refused",
             roles=list(explainer.roles_of(subject)),
+            suspended_roles=list(explainer.suspended_roles_of(subject)),
             scope=None if subject.scope is None else list(subject.scope),
             disabled=is_disabled(call, self._realms, subject),
             effects=effects,

@@ -57,6 +57,11 @@ class MemberInfo(BaseModel):
     member: str = Field(description="user:NAME or group:NAME.")
     source: str = Field(description="metadata, file (the roles file), users-file, issuer or tenant.")
     where: str = Field(description="File and line, for a binding of the roles file.")
+    suspended: bool = Field(
+        default=False,
+        description="The user or the role has left its source. It grants nothing unless that one returns.",
+        exclude_if=lambda value: not value,
+    )
 
 
 class NewRole(Input):
@@ -141,6 +146,7 @@ class RoleRoutes:
         self._metadata = own.metadata
         self._local_groups_of = own.authentication.users.groups_of
         self._lookup = own.lookup
+        self._tokens = own.tokens
         self._grants = GrantFinder(lambda: own.metadata.image, own.roles, own.chain)
 
     async def listing(self, call: AdminRequest[object, PageQuery]) -> Listing[RoleInfo]:
@@ -150,15 +156,19 @@ class RoleRoutes:
         return _role_info(self._find(call.path["name"]))
 
     async def members(self, call: AdminRequest[object, PageQuery]) -> Listing[MemberInfo]:
-        name = self._find(call.path["name"]).name
-        found = {
-            binding.member: binding for binding in reversed(self._roles.bindings()) if binding.role == name
-        }
+        name = call.path["name"]
+        bindings = [each for each in self._roles.listed_bindings() if each.role == name]
+        if not any(each.suspended for each in bindings):  # Those outlast a role that has left its file.
+            self._find(name)
+        found = {binding.member: binding for binding in reversed(bindings)}
         return page(
             found.values(),
             lambda binding: member_text(binding.member),
             lambda binding: MemberInfo(
-                member=member_text(binding.member), source=binding.source, where=binding.where
+                member=member_text(binding.member),
+                source=binding.source,
+                where=binding.where,
+                suspended=binding.suspended,
             ),
             call.query,
         )
@@ -283,7 +293,8 @@ class RoleRoutes:
 
     def _references(self, role: str, now_ms: int) -> list[str]:
         principals = [f"Role:{role}"]
-        named = [*self._grants.rules_naming(principals), *self._grants.tokens_of(principals, now_ms)]
+        tokens = self._grants.tokens_of(principals, now_ms, self._tokens.is_suspended)
+        named = [*self._grants.rules_naming(principals), *tokens]
         return abbreviate_lines([*self._grants.members_of(role), *(line for _, line in named)])
 
     def _is_suspended(self, role: str, member: str) -> bool:

@@ -63,6 +63,11 @@ class TokenInfo(BaseModel):
     namespace: str = tenant_only_field("The one namespace in which a tenant's token acts.")
     state: str = Field(description="active, expired or revoked; ended tokens are listed for a week.")
     refused: str = Field(default="", description="Why this node refuses it now, although it is active.")
+    suspended: bool = Field(
+        default=False,
+        description="It is refused because its owner has left, and works again if the owner returns.",
+        exclude_if=lambda value: not value,
+    )
     scope: list[str] | None = Field(description="The ceiling of what it may do; null: what its owner may.")
     allowed_cidrs: list[str] = Field(description="Where it works from; empty: everywhere.")
     renewers: list[str]
@@ -379,6 +384,7 @@ def _detailed_token_info(
     )
     if info.state == "active":
         info.refused = tokens.why_refused(token) or ""
+        info.suspended = tokens.is_suspended(token.token_id)
     info.derived_from = tokens.owners.parent_of(token)
     return info
 

@@ -163,6 +163,7 @@ class UserRoutes:
         self._sessions = sessions
         self._lookup = own.lookup
         self._metadata = own.metadata
+        self._tokens = own.tokens
         self._grants = GrantFinder(lambda: own.metadata.image, own.roles, own.chain)
         self._chain = own.chain
         self._users = own.authentication.users
@@ -204,7 +205,8 @@ class UserRoutes:
         principals = [f"User:{name}", *(f"Group:{group}" for group in call.body.groups)]
         made.warnings = [*self._grants.misspelling_warnings(principals), *locked_out]
         made.rights += abbreviate_lines(
-            line for _, line in self._grants.tokens_of([f"User:{name}"], call.now_ms)
+            line
+            for _, line in self._grants.tokens_of([f"User:{name}"], call.now_ms, self._tokens.is_suspended)
         )
         return made
 
@@ -212,7 +214,9 @@ class UserRoutes:
         user = self._users.find(call.path["name"])
         groups = [*call.query.groups, *(user.groups if user else ())]
         principals = [f"User:{call.path['name']}"]
-        tokens = self._grants.tokens_of(principals, call.now_ms, owned=user is None or user.enabled)
+        tokens = self._grants.tokens_of(
+            principals, call.now_ms, self._tokens.is_suspended, owned=user is None or user.enabled
+        )
         return UserRights(
             rights=self._rights(call.path["name"], groups),
             references=abbreviate_lines(line for _, line in self._grants.rules_naming(principals)),

@@ -150,7 +150,7 @@ class NeedSurvey:
 
     def _needs_of_policies(self, policies: Iterable[Policy]) -> Iterator[FoundNeed]:
         # A tenant learns neither the names of the operator's policies, nor roles and groups that it lacks.
-        held = {f"role:{each.role}" for each in self._own.roles.bindings()}
+        held = {f"role:{each.role}" for each in self._own.roles.listed_bindings()}
         held.update(
             f"role:{role}" for surveyed in self._realms for role, _ in surveyed.image.of(Roles).bindings()
         )

@@ -86,6 +86,11 @@ class GrantInfo(BaseModel):
     name: str = Field(description="For an ACL or a policy, the `rule` that decisions have in the trail.")
     source: str
     allows: list[AllowedActions]
+    suspended: bool = Field(
+        default=False,
+        description="A membership whose user or role has left its source.",
+        exclude_if=lambda value: not value,
+    )
 
 
 class NeedInfo(BaseModel):
@@ -117,6 +122,7 @@ class _Given(NamedTuple):
     name: str
     source: str = "metadata"
     allows: AclBinding | Permit | None = None
+    suspended: bool = False
 
 
 async def _get_trail_coverage(services: AdminServices, call: AdminRequest) -> TrailCoverage:
@@ -193,8 +199,10 @@ def _all_grants(services: AdminServices, call: AdminRequest) -> Iterator[_Given]
     namespaces = image.realms.namespaces_of(managed_tenant(call)) if call.realm else []
     for role in roles.roles():
         yield from _role_permission_entries("", role.name, role.permits, role.source)
-    for each in roles.bindings():
-        yield _Given("role", "", member_text(each.member), f"role:{each.role}", each.source)
+    for each in roles.listed_bindings():
+        yield _Given(
+            "role", "", member_text(each.member), f"role:{each.role}", each.source, suspended=each.suspended
+        )
     if call.realm is None:
         yield from _acls_and_transforms("", image)
         for engine in services.chain.engines.values():

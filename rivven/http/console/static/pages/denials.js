@@ -40,6 +40,7 @@ function account(page, answer, operation, reload) {
     answer.disabled === true && h("p", {}, badge("Disabled", "bad"), ` ${principal} is disabled, and can do nothing until enabled.`),
     Boolean(answer.groups_unknown) && h("p", {}, `This leaves out the user's groups, because ${answer.groups_unknown}.`),
     answer.refused_by_provider === true && h("p", {}, `The password provider has no ${principal}, or has disabled that user.`),
+    Boolean(answer.suspended_roles) && h("p", {}, `These roles of ${principal} are suspended: ${answer.suspended_roles.join(", ")}.`),
     operation.allowed && rule(operation.decided_by, operation.rule || operation.reason),
     operation.denials.map((denial) => rule(denial.engine, denial.rule || denial.reason)),
     !operation.allowed && !operation.denials.length && h("p", {}, "No ACL, role or policy allows it."),

@@ -11,7 +11,8 @@ export default function rights(page) {
     const listed = (names) => (names.length ? badges(names) : muted("none"));
     const groups = answer.groups_unknown ? muted("unknown") : listed(answer.groups);
     const above = [
-      facts({ Principal: answer.principal, Groups: groups, Roles: listed(answer.roles), "Limited to": answer.scope && badges(answer.scope) }),
+      facts({ Principal: answer.principal, Groups: groups, Roles: listed(answer.roles),
+        "Suspended roles": answer.suspended_roles && badges(answer.suspended_roles), "Limited to": answer.scope && badges(answer.scope) }),
       Boolean(answer.groups_unknown) && notice("warn", `This leaves out the user's groups, because ${answer.groups_unknown}.`),
       answer.refused_by_provider && notice("warn", "The password provider has no such user, or has disabled it."),
       answer.deny_only_groups.length > 0 && notice("warn", `Only the denials of these groups apply: ${answer.deny_only_groups.join(", ")}.`),

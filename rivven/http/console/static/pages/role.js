@@ -1,5 +1,5 @@
 import { get, path, send, sendIfUnchanged } from "../api.js";
-import { badges, button, code, heading, href, link, muted, section } from "../elements.js";
+import { badge, badges, button, code, heading, href, link, muted, section } from "../elements.js";
 import { ask, confirm, field } from "../forms.js";
 import { list, slice } from "../views.js";
 import { roleBody, roleFields, showLines } from "./roles.js";
@@ -49,7 +49,7 @@ export default async function role(page) {
     ["Actions", (permission) => badges(permission.actions)],
   ], "It allows nothing.");
   const members = list((part) => get(`${route}/members`, part), [
-    ["Member", ({ member }) => link(member, "rights", { principal: member })],
+    ["Member", ({ member, suspended }) => [link(member, "rights", { principal: member }), suspended === true && [" ", badge("suspended", "warn")]]],
     ["Source", (row) => muted(row.source === "metadata" ? "granted" : row.where || row.source)],
     page.mayAlter && ["Actions", (row) => row.source === "metadata" && members.button("Revoke", () => revoke(row)), "buttons"],
   ], "Nobody has this role.");

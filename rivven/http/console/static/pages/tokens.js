@@ -52,7 +52,7 @@ export default function tokens(page) {
   const rows = list(load, [
     ["Token", (token) => [token.name, detail(token.id)]],
     ["Owner", (token) => [userName(token.owner), token.creator !== token.owner && detail(`created by ${userName(token.creator)}`)]],
-    ["State", (token) => (token.refused ? [badge("refused", "bad"), ` ${token.refused}`] : badge(token.state, token.state === "active" ? "good" : "bad")), "short"],
+    ["State", (token) => (token.refused ? [badge(token.suspended ? "suspended" : "refused", "bad"), ` ${token.refused}`] : badge(token.state, token.state === "active" ? "good" : "bad")), "short"],
     ["Scope", (token) => [token.scope ? badges(token.scope) : muted("as its owner"), detail(token.allowed_cidrs.join(", "))]],
     ["Expires", (token) => when(token.expires_at_ms), "short"],
     ["Last used", (token) => [when(token.last_used_at_ms), detail(token.last_used_from)], "short"],
