@@ -1,7 +1,7 @@
 """Metadata (key 3): the brokers, and the topics that the caller may describe.
 
-A denied name gets TOPIC_AUTHORIZATION_FAILED whether it exists or not. A denied id gets UNKNOWN_TOPIC_ID,
-like an id that does not exist. An answer shows the topics as they were when it began, however long it takes.
+A denied name gets TOPIC_AUTHORIZATION_FAILED whether it exists or not. So does a denied id, without its
+topic's name. An answer shows the topics as they were when it began, however long it takes.
 """
 
 from __future__ import annotations
@@ -9,6 +9,7 @@ from __future__ import annotations
 from collections.abc import Awaitable, Callable
 from operator import attrgetter
 from typing import cast
+from uuid import UUID
 
 from rivven.api.advertised_topology import NO_QUORUM, Brokers, Topology
 from rivven.api.cluster_ids import shown_cluster_id
@@ -19,6 +20,7 @@ from rivven.cluster.replicas import Replicas
 from rivven.core.time_slices import current_time_slice
 from rivven.errors import ErrorCode, RivvenError
 from rivven.protocol import messages as m
+from rivven.protocol.entity_names import topic_key
 from rivven.protocol.metadata_cache import SharedTopic, TopicWithOperations
 from rivven.rights import cluster_right_shortcuts
 from rivven.rights.request_access import Access
@@ -102,9 +104,10 @@ class MetadataHandler:
                     "the Metadata request has a topic without a name", ErrorCode.INVALID_REQUEST
                 )
             created: dict[str, Topic] = {}
+            version = context.api_version
             for item in asked:
                 found = await self._find(context, request, item, created)
-                if found is ErrorCode.UNKNOWN_TOPIC_ID:
+                if isinstance(found, ErrorCode) and isinstance(topic_key(item, version, IDS_SINCE), UUID):
                     entries.append(_Topic(error_code=found, name=None, topic_id=item.topic_id))
                 elif isinstance(found, ErrorCode):
                     entries.append(_Topic(error_code=found, name=item.name))

@@ -14,8 +14,8 @@ Terms
 - A *shortcut* lets a right on the cluster stand in for a missing grant on a name
   (`rights.cluster_right_shortcuts`).
 
-An error must not tell whether a topic exists that the caller may not describe. So a name is authorised before
-it is looked up, and the id of such a topic is answered like an unknown id.
+An error must not tell whether a name exists that the caller may not describe. So a name is authorised before
+it is looked up. An id cannot be guessed, so a denied id is reported as denied, but without its topic's name.
 """
 
 from __future__ import annotations
@@ -175,7 +175,7 @@ class Names:
     def topic(self, rule: Each, part: Struct) -> Topic | ErrorCode:
         """Authorise and look up the topic that a struct of a request names by name or by id.
 
-        A denial does not depend on whether the topic exists.
+        The denial of a name does not depend on whether the topic exists.
         """
         found = self.resolve(rule, topic_key(part, self._version, rule.ids_from))
         if isinstance(found, ErrorCode):
@@ -209,19 +209,21 @@ class Names:
         if topic is None:
             return ErrorCode.UNKNOWN_TOPIC_ID
         if rule.describe_first and not self._may_use_id(rule, topic.name):
-            return ErrorCode.UNKNOWN_TOPIC_ID
-        if self._is_authorized(rule, _TOPIC, topic.name, Action):
-            return topic.name
-        return ErrorCode.UNKNOWN_TOPIC_ID if rule.operation is Operation.DESCRIBE else self.denial(key)
+            return self.denial(key)
+        return topic.name if self._is_authorized(rule, _TOPIC, topic.name, Action) else self.denial(key)
 
     def denial(self, topic_id: UUID) -> ErrorCode:
-        """The error code for a denied topic id. Only a caller who may describe the topic learns that it
-        exists.
+        """The error code for a denied topic id.
+
+        Clients retry UNKNOWN_TOPIC_ID silently, so it is only for ids that the caller's namespace lacks.
         """
         topic = self.by_id(topic_id)
-        if topic is None or not self._access.sees(Operation.DESCRIBE, _TOPIC, topic.name):
+        if topic is None:
             return ErrorCode.UNKNOWN_TOPIC_ID
-        return ErrorCode.TOPIC_AUTHORIZATION_FAILED
+        is_imported = self._translation is not None and topic.name in self._translation.aliases
+        if self.owns(topic.name) or is_imported:
+            return ErrorCode.TOPIC_AUTHORIZATION_FAILED
+        return ErrorCode.UNKNOWN_TOPIC_ID
 
     def was_revoked(self, operation: Operation, kind: ResourceType, name: str) -> bool:
         """Whether a permission was revoked while the request waited. The grant is already audited, so only a

@@ -58,11 +58,16 @@ def batch(*values: bytes | None, **arguments: Any) -> bytes:
 
 
 def produce_request(
-    topic: str, *batches: bytes | None, partition: int = 0, acks: int = -1, timeout_ms: int = 10_000
+    topic: str,
+    *batches: bytes | None,
+    partition: int = 0,
+    acks: int = -1,
+    timeout_ms: int = 10_000,
+    topic_id: UUID = NULL_UUID,
 ) -> m.ProduceRequest:
     data = m.ProduceRequest.PartitionProduceData
     entries = [data(index=partition + index, records=records) for index, records in enumerate(batches)]
-    topics = [m.ProduceRequest.TopicProduceData(name=topic, partition_data=entries)]
+    topics = [m.ProduceRequest.TopicProduceData(name=topic, topic_id=topic_id, partition_data=entries)]
     return m.ProduceRequest(acks=acks, timeout_ms=timeout_ms, topic_data=topics)
 
 

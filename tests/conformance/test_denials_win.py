@@ -86,7 +86,7 @@ def test_denied_topic_survives_the_other_ways_to_delete_it(broker, admin, operat
     by_id = m.DeleteTopicsRequest.DeleteTopicState(name=None, topic_id=admin.topic_id(topic))
     with Client(broker.connection(account=operator)) as client:
         [answer] = client.call(ApiKey.DELETE_TOPICS, 6, m.DeleteTopicsRequest(topics=[by_id])).responses
-    assert answer.error_code == E.UNKNOWN_TOPIC_ID
+    assert answer.error_code == E.TOPIC_AUTHORIZATION_FAILED
     assert web.ask("DELETE", f"/v1/topics/{topic}").status == 403
     assert web.post("/v1/keys/shred", {"topic": topic}).status == 403
     assert admin.delete_topic(topic) == E.NONE

@@ -119,6 +119,9 @@ def test_user_without_rights_succeeds_at_no_api_and_learns_nothing(
         check_refused(key, version, answer)
         if key in OPEN | OF_ONESELF:
             continue
+        if key in BY_ID and version >= 13:  # A denied id differs from an unknown one, but gives no name away.
+            assert names.topic not in repr(answer)
+            continue
         hidden = nobody.call(key, version, request(version, missing))
         # CreateTopics asks for a fresh name each time.
         unequal = key is ApiKey.CREATE_TOPICS
@@ -126,7 +129,7 @@ def test_user_without_rights_succeeds_at_no_api_and_learns_nothing(
     assert module_admin.values(names.topic) == [VALUE], "nothing was written"
 
 
-def check_refused(key: ApiKey, version: int, answer: Any) -> None:
+def check_refused(key: ApiKey, version: int, answer: Any, *, exists: bool = True) -> None:
     codes = set(error_codes(answer))
     if key in OPEN:
         assert codes <= {E.NONE}
@@ -139,7 +142,8 @@ def check_refused(key: ApiKey, version: int, answer: Any) -> None:
     elif key is ApiKey.DESCRIBE_LOG_DIRS:
         assert answer.results == []
     elif key in BY_ID:  # by name, and by id
-        assert codes - {E.NONE} == {E.UNKNOWN_TOPIC_ID if version >= 13 else E.TOPIC_AUTHORIZATION_FAILED}
+        is_unknown = version >= 13 and not exists
+        assert codes - {E.NONE} == {E.UNKNOWN_TOPIC_ID if is_unknown else E.TOPIC_AUTHORIZATION_FAILED}
     else:
         assert CHECKS[key][1][0] in codes
         assert codes - {E.NONE} <= AUTHORIZATION_CODES
@@ -156,10 +160,10 @@ def test_user_without_rights_gets_empty_listings_and_no_group_offsets(nobody: Cl
 
 
 @pytest.mark.parametrize("key", [ApiKey.METADATA, ApiKey.DELETE_TOPICS], ids=lambda key: key.name)
-def test_topic_id_without_describe_right_looks_like_an_unknown_id(
+def test_topic_id_without_describe_right_is_denied_without_its_name(
     nobody: Client, names: Names, missing: Names, key: ApiKey
 ) -> None:
-    def ask(topic_id: UUID) -> str:
+    def ask(topic_id: UUID) -> set[int]:
         request: Any
         if key is ApiKey.METADATA:
             request = m.MetadataRequest(
@@ -170,10 +174,11 @@ def test_topic_id_without_describe_right_looks_like_an_unknown_id(
             request = m.DeleteTopicsRequest(topics=[state], timeout_ms=1000)
         answer = nobody.call(key, APIS[key].max, request)
         assert names.topic not in repr(answer)
-        assert set(error_codes(answer)) & {E.UNKNOWN_TOPIC_ID, E.TOPIC_AUTHORIZATION_FAILED}
-        return repr(answer).replace(str(topic_id), "<id>")
+        assert str(topic_id) in repr(answer)
+        return set(error_codes(answer)) - {E.NONE}
 
-    assert ask(names.topic_id) == ask(missing.topic_id)
+    assert ask(names.topic_id) == {E.TOPIC_AUTHORIZATION_FAILED}
+    assert ask(missing.topic_id) == {E.UNKNOWN_TOPIC_ID}
 
 
 @pytest.mark.parametrize("acks", [0, 1, -1])
@@ -337,9 +342,6 @@ def refusal(key: ApiKey, answer: Any, names: Names) -> E | None:
         return None if answer.transaction_states else E.NONE
     if key is ApiKey.DESCRIBE_LOG_DIRS:
         return None if answer.results else E.CLUSTER_AUTHORIZATION_FAILED
-    of_groups = {ApiKey.OFFSET_COMMIT, ApiKey.OFFSET_FETCH, ApiKey.SHARE_FETCH, ApiKey.SHARE_ACKNOWLEDGE}
-    if key in BY_ID | of_groups and E.UNKNOWN_TOPIC_ID in error_codes(answer):
-        return E.TOPIC_AUTHORIZATION_FAILED  # an id that one may not describe is unknown
     refused = [E(code) for code in error_codes(answer) if code in AUTHORIZATION_CODES]
     return refused[0] if refused else None
 
@@ -353,8 +355,7 @@ def test_rights_on_one_topic_give_no_access_to_another(
     with Client(plain.as_user(account)) as client:
         for key in (ApiKey.PRODUCE, ApiKey.FETCH, ApiKey.LIST_OFFSETS, ApiKey.METADATA, ApiKey.DELETE_TOPICS):
             answer = client.call(key, APIS[key].max, CALLS[key].request(APIS[key].max, names))
-            expected = E.UNKNOWN_TOPIC_ID if key in BY_ID else E.TOPIC_AUTHORIZATION_FAILED
-            assert set(error_codes(answer)) - {0} == {expected}, key.name
+            assert set(error_codes(answer)) - {0} == {E.TOPIC_AUTHORIZATION_FAILED}, key.name
         by_name = client.call(ApiKey.PRODUCE, 12, CALLS[ApiKey.PRODUCE].request(12, names))
         assert set(error_codes(by_name)) - {0} == {E.TOPIC_AUTHORIZATION_FAILED}
 
@@ -421,4 +422,5 @@ def _sweep(connection: Connection, missing: Names) -> None:
     with Client(connection) as client:
         for key, case in CALLS.items():
             for version in range(APIS[key].decodable_from, APIS[key].max + 1):
-                check_refused(key, version, client.call(key, version, case.request(version, missing)))
+                answer = client.call(key, version, case.request(version, missing))
+                check_refused(key, version, answer, exists=False)

@@ -4,8 +4,10 @@ from __future__ import annotations
 
 import socket
 import time
+from contextlib import closing
 
 import pytest
+from confluent_kafka import Consumer, KafkaError, Message, TopicPartition
 
 from rivven.errors import ErrorCode
 from rivven.protocol import messages as m
@@ -107,6 +109,45 @@ def test_revoked_grant_denies_the_next_request_and_parked_requests(
         assert entry.error_code == ErrorCode.TOPIC_AUTHORIZATION_FAILED
         assert not entry.records
         assert parked.metadata().brokers, "the connection itself goes on"
+
+
+def test_revoked_grant_denies_a_topic_id_without_naming_the_topic(
+    plain: Connection, admin: Client, user: Account, topic: str
+) -> None:
+    topic_id = admin.topic_id(topic)
+    by_id = m.MetadataRequest(topics=[m.MetadataRequest.MetadataRequestTopic(name=None, topic_id=topic_id)])
+    with Client(plain.as_user(user)) as client:
+        for _ in range(3):  # Repeated requests take the fast paths.
+            assert client.produce("", batch(b"x"), version=13, topic_id=topic_id).error_code == 0
+            assert client.fetch("", 0, version=16, topic_id=topic_id).error_code == 0
+        admin.revoke_all(user.user)
+        produced = client.produce("", batch(b"x"), version=13, topic_id=topic_id)
+        fetched = client.fetch("", 0, version=16, topic_id=topic_id)
+        [described] = client.call(ApiKey.METADATA, 12, by_id).topics
+    for answer in (produced, fetched, described):
+        assert answer.error_code == ErrorCode.TOPIC_AUTHORIZATION_FAILED
+        assert topic not in repr(answer)
+    assert described.topic_id == topic_id
+
+
+def test_running_librdkafka_consumer_is_told_that_its_last_grant_is_gone(
+    plain: Connection, admin: Client, user: Account, topic: str
+) -> None:
+    admin.produced(topic, b"first")
+    settings = {"group.id": topic, "enable.auto.commit": False, "fetch.wait.max.ms": 20}
+    with closing(Consumer(plain.as_user(user).librdkafka(**settings))) as consumer:
+        consumer.assign([TopicPartition(topic, 0, 0)])
+        assert next_of(consumer, topic).value() == b"first"
+        admin.revoke_all(user.user)
+        assert next_of(consumer, topic).error().code() == KafkaError.TOPIC_AUTHORIZATION_FAILED
+
+
+def next_of(consumer: Consumer, topic: str) -> Message:
+    """The topic's next record or error. Those of the group, which the user may not use, are skipped."""
+    while (message := consumer.poll(30)) is not None:
+        if message.topic() == topic:
+            return message
+    raise AssertionError("the consumer was told nothing")
 
 
 def test_responses_in_flight_are_sent_before_a_revoked_session_closes(

@@ -259,7 +259,7 @@ def test_parked_share_fetch_is_denied_when_its_right_is_revoked(admin, reader, l
         assert worst(ask(admin, m.DeleteAclsRequest(filters=[rule]))) == 0
         admin.produced(name, b"secret")
         assert parked.result() == []
-    code = E.GROUP_AUTHORIZATION_FAILED if lost is ResourceType.GROUP else E.UNKNOWN_TOPIC_ID
+    code = E.GROUP_AUTHORIZATION_FAILED if lost is ResourceType.GROUP else E.TOPIC_AUTHORIZATION_FAILED
     assert (worst(one.answer), two.wait()) == (code, [(b"secret", 1)])
 
 

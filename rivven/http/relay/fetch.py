@@ -109,7 +109,7 @@ async def fetch(
         return {}
     leaders = Leaders(kafka, call, topic, max(patience_s, wait_s))
     asked = _Asked(topic, offsets, epochs or {}, max_bytes, committed, refuse_in_debt, client_id)
-    found = await _Read(leaders, kafka.questions.node_id, asked).run(wait_s)
+    found = await _Read(leaders, asked).run(wait_s)
     leaders.require_topic()  # A deletion must not look like a passing fault of a leader.
     return found
 
@@ -117,9 +117,8 @@ async def fetch(
 class _Read:
     """One call of `fetch`. It keeps the last answer of each partition."""
 
-    def __init__(self, leaders: Leaders, own_node: int, asked: _Asked) -> None:
+    def __init__(self, leaders: Leaders, asked: _Asked) -> None:
         self._leaders = leaders
-        self._own_node = own_node
         self._asked = asked
         self._found = dict.fromkeys(asked.offsets, Fetched())
 
@@ -179,7 +178,7 @@ class _Read:
             return
         entries = [entry for topic in response.responses for entry in topic.partitions]
         for entry in entries:
-            found[entry.partition_index] = _answer(entry, node, is_local=node == self._own_node)
+            found[entry.partition_index] = _answer(entry, node)
         if asked.refuse_in_debt and response.throttle_time_ms and not any(each.records for each in entries):
             # The quota was used up while the fetch waited, and has left no room for its records.
             refusal = InDebt(Debt(response.throttle_time_ms / 1000, FETCH_BYTES))
@@ -207,10 +206,8 @@ class _Read:
         )
 
 
-def _answer(entry: m.FetchResponse.PartitionData, node: int, *, is_local: bool) -> Fetched:
+def _answer(entry: m.FetchResponse.PartitionData, node: int) -> Fetched:
     code = ErrorCode(entry.error_code)
-    if code is ErrorCode.UNKNOWN_TOPIC_ID and is_local:  # This node knows the id, so it hides the topic.
-        return Fetched(error=RivvenError("", ErrorCode.TOPIC_AUTHORIZATION_FAILED))
     if code in (ErrorCode.UNKNOWN_TOPIC_ID, ErrorCode.UNKNOWN_TOPIC_OR_PARTITION):
         return Fetched(error=not_known_yet(node))
     empty = Fetched(log_start=entry.log_start_offset, stable_end=entry.last_stable_offset)

@@ -178,6 +178,7 @@ def test_withdrawn_export_denies_a_waiting_fetch_and_a_new_export_restores_acces
         w.owner.produced(topic, b"secret")
         entry = waiting.receive(ApiKey.FETCH, 12, number).responses[0].partitions[0]
     assert (entry.error_code, bytes(entry.records)) == (DENIED, b"")
+    assert w.reader.fetch("", 0, version=13, topic_id=w.owner.topic_id(topic)).error_code == DENIED
     assert alias not in listed(w.reader)
     member.wait_for(0)
     assert member.acknowledge() == 0

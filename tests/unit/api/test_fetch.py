@@ -232,13 +232,13 @@ async def test_fetch_finds_a_topic_by_its_id(fetched: Fetched) -> None:
     assert size_of(await entry_by_id(fetched, partition.topic_id, Operation.READ)) > 60
 
 
-async def test_fetch_by_id_hides_a_topic_that_the_user_may_not_describe(fetched: Fetched) -> None:
+async def test_fetch_by_id_denies_a_topic_that_the_user_may_not_describe(fetched: Fetched) -> None:
     partition = await fetched.plane.partition()
     append(partition, b"a")
     await fetched.plane.settle()
     hidden, unknown = [await entry_by_id(fetched, item) for item in (partition.topic_id, uuid4())]
-    assert hidden == unknown
-    assert hidden.error_code == E.UNKNOWN_TOPIC_ID
+    assert (hidden.error_code, unknown.error_code) == (E.TOPIC_AUTHORIZATION_FAILED, E.UNKNOWN_TOPIC_ID)
+    assert not hidden.records
     assert len(fetched.refused) == 1, "the metrics tell one from the other"
     seen = await entry_by_id(fetched, partition.topic_id, Operation.DESCRIBE)
     assert (seen.error_code, seen.records) == (E.TOPIC_AUTHORIZATION_FAILED, b"")

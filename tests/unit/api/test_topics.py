@@ -183,13 +183,13 @@ async def test_delete_topics_refuses_contradictory_and_duplicate_entries(world: 
     assert list(world.metadata.image.topics) == ["orders"]
 
 
-async def test_delete_topics_treats_an_id_without_describe_right_as_unknown(world: World) -> None:
+async def test_delete_topics_denies_an_id_without_naming_its_topic(world: World) -> None:
     topic = await world.topic("secret")
     state = m.DeleteTopicsRequest.DeleteTopicState
     request = m.DeleteTopicsRequest(topics=[state(topic_id=topic.topic_id), state(name="secret")])
     answer = await world.call(DELETE, 6, request, user="ann")
     by_id, by_name = answer.responses
-    assert (by_id.name, by_id.error_code) == (None, ErrorCode.UNKNOWN_TOPIC_ID)
+    assert (by_id.name, by_id.error_code) == (None, ErrorCode.TOPIC_AUTHORIZATION_FAILED)
     assert (by_name.topic_id, by_name.error_code) == (NULL_UUID, ErrorCode.TOPIC_AUTHORIZATION_FAILED)
     assert "secret" not in (by_id.error_message or "")
     await world.allow("ann", Operation.DESCRIBE, ResourceType.TOPIC, "secret")
