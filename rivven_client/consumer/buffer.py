@@ -86,6 +86,11 @@ class RecordBuffer:
         """How many records wait."""
         return len(self._messages) - self._given
 
+    @property
+    def has_record_in_hand(self) -> bool:
+        """Whether the program has been given a record, and has not asked for another since."""
+        return self._done < self._given
+
     def mark_processed(self) -> None:
         """Notes that the program has processed what it has in hand."""
         self._done = self._given

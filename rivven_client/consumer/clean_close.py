@@ -13,11 +13,11 @@ import logging
 import signal
 import sys
 import threading
-from itertools import chain, islice
+from itertools import islice
 from typing import Any
 
 from rivven_client.consumer.buffer import RecordBuffer
-from rivven_client.consumer.loop_ends import LoopWatch, callers, loops_of
+from rivven_client.consumer.loop_ends import LoopEnd, LoopWatch, callers, is_generator, loops_of
 from rivven_client.consumer.reader_watch import ReaderWatch
 
 
@@ -35,8 +35,10 @@ class FrameWatch(ReaderWatch):
         """The exception in whose `except` block the program reads. It is no failure of the reading."""
         self._failed_at: int | None = None
         """How many records had been delivered when a loop or block last ended in doubt."""
+        self._clean_at: int | None = None
+        """How many had been delivered when a loop was last seen to end cleanly."""
         self._reads_in_loop = False
-        self._reads_in_generator = False
+        self._generator_has_read = False
         self._owner = _current_task()
 
     def note_owner(self) -> None:
@@ -49,6 +51,7 @@ class FrameWatch(ReaderWatch):
         self._task = _current_task()
         self._cancellations = 0 if self._task is None else self._task.cancelling()
         self._handled = sys.exception()
+        self._generator_has_read |= _reader_is_generator()
 
     def note_task(self) -> None:
         """Like `note_reader`, but fast enough for each record while the same task reads."""
@@ -63,12 +66,19 @@ class FrameWatch(ReaderWatch):
     def watch_loop(self) -> LoopWatch | None:
         """For `__iter__` and `__aiter__`: returns a watch if a `for` statement has called them."""
         self.note_reader()
-        frames = islice(callers(inspect.currentframe()), 1, None)  # The first is `__iter__`.
-        reader = list(islice(frames, 1))
-        loops = loops_of(chain(reader, frames))
-        self._reads_in_generator = any(each.f_code.co_flags & inspect.CO_GENERATOR for each in reader)
+        loops = loops_of(islice(callers(inspect.currentframe()), 1, None))  # The first is `__iter__`.
         self._reads_in_loop = bool(loops)
-        return LoopWatch(loops, self._buffer, self.note_failure) if loops else None
+        return LoopWatch(loops, self._buffer, self._note_loop_end) if loops else None
+
+    def _note_loop_end(self, end: LoopEnd) -> None:
+        if end is LoopEnd.IN_DOUBT:
+            self.note_failure()
+        elif end is LoopEnd.CLEAN:
+            self._clean_at = self._buffer.count
+
+    def generator_may_hide_failure(self) -> bool:
+        """Whether a generator may have taken what is in hand, and no loop was seen to end cleanly since."""
+        return self._generator_has_read and self._clean_at != self._buffer.count
 
     def close_is_clean(self) -> bool:
         """Whether a close by the caller shows success."""
@@ -78,7 +88,7 @@ class FrameWatch(ReaderWatch):
         if sys.exception() is not None and sys.exception() is not self._handled:
             return False
         if self._failed_at == self._buffer.count:
-            self.doubts_generator = self._reads_in_generator
+            self.doubts_generator = self._generator_has_read
             return False
         thread = threading.current_thread()
         if thread is not self._thread:
@@ -108,6 +118,14 @@ def _current_task() -> asyncio.Task[Any] | None:
         return asyncio.current_task()
     except RuntimeError:
         return None
+
+
+def _reader_is_generator() -> bool:
+    """Whether the code that has called the client is a generator."""
+    for frame in callers(inspect.currentframe()):
+        if not str(frame.f_globals.get("__name__")).startswith("rivven_client."):
+            return is_generator(frame)
+    return False
 
 
 def _in_signal_handler() -> bool:

@@ -564,6 +564,7 @@ class BatchReading:
     def _finalize_ledger(self, *, clean: bool) -> None:
         """Make the reader's last entry in the ledger."""
         if clean:
+            self._warn_of_unseen_loop_end()
             self.buffer.mark_processed()
         if self._interrupted:
             self._recover()
@@ -579,6 +580,16 @@ class BatchReading:
                     "ended the loop over a generator; if it was processed, call commit() before the `break`",
                     self._topics,
                 )
+
+    def _warn_of_unseen_loop_end(self) -> None:
+        """Warns if a clean close is about to commit a record whose failure a generator would have hidden."""
+        is_uncommitted = self.buffer.has_record_in_hand and self.input.committed_count != self.buffer.count
+        if is_uncommitted and self._commits_automatically and self.reader.generator_may_hide_failure():
+            _log.warning(
+                "the close commits the last record or batch of %s, although an exception may have ended the "
+                'loop over the generator that took it; with commit="on_next", a close never commits it',
+                self._topics,
+            )
 
     def _commit_and_close(self) -> None:
         client = self.client

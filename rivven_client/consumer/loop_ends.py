@@ -14,6 +14,10 @@ clean in four shapes:
    that loop can have read the generator.
 
 A shape that is missing here only repeats a record. So do not add ways to fail: `commit="on_next"` needs none.
+
+Two ends commit although they prove nothing, because programs rely on them. They are *assumed* to be clean,
+and the close warns: shape 3 if no `for` loop reads the generator, and an unproven shape 4 in a function
+without `try` or `with`.
 """
 
 from __future__ import annotations
@@ -21,6 +25,7 @@ from __future__ import annotations
 import inspect
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass
+from enum import Enum, auto
 from functools import lru_cache
 from itertools import islice
 from types import CodeType, FrameType
@@ -41,13 +46,20 @@ _GENERATORS = inspect.CO_GENERATOR | inspect.CO_ASYNC_GENERATOR
 _CALLERS_NOTED = 8
 
 
+class LoopEnd(Enum):
+    CLEAN = auto()
+    ASSUMED_CLEAN = auto()
+    IN_DOUBT = auto()
+
+
 @dataclass(slots=True)
 class Loop:
     """One `for` statement, as values of its frame's `f_lasti`."""
 
     code: CodeType
     asking: range
-    clean_ends: frozenset[int]
+    exits: frozenset[int]
+    yields: frozenset[int]
 
 
 @dataclass(slots=True)
@@ -61,12 +73,14 @@ class RunningLoop:
 
 
 class LoopWatch:
-    """Lives as long as the iterator of a `for` statement, and calls `on_doubt` unless its end is clean."""
+    """Lives as long as the iterator of a `for` statement, and then calls `on_end`."""
 
-    def __init__(self, loops: list[RunningLoop], buffer: RecordBuffer, on_doubt: Callable[[], None]) -> None:
+    def __init__(
+        self, loops: list[RunningLoop], buffer: RecordBuffer, on_end: Callable[[LoopEnd], None]
+    ) -> None:
         self._loops = loops
         self._buffer = buffer
-        self._on_doubt = on_doubt
+        self._on_end = on_end
         self._took_at: int | None = None
         """How many records had been delivered when this loop's generator last took any."""
 
@@ -83,50 +97,67 @@ class LoopWatch:
         return take_and_note
 
     def __del__(self) -> None:
-        is_clean = False
+        end = LoopEnd.IN_DOUBT
         try:
-            is_clean = self._has_ended_cleanly()
+            end = self._judge_end()
         finally:  # Python ignores a finalizer's exception, even Ctrl-C.
-            if not is_clean:
-                self._on_doubt()
+            self._on_end(end)
 
-    def _has_ended_cleanly(self) -> bool:
+    def _judge_end(self) -> LoopEnd:
         frames = {id(frame): frame for frame in callers(inspect.currentframe())}
+        # What stops a generator at its `yield` is a loop further out, or else a reader that nothing watches.
+        at_yield = LoopEnd.ASSUMED_CLEAN
         for running in reversed(self._loops):
             frame, loop = frames.get(running.stack[0].frame_id), running.loop
             if frame is None or frame.f_code != loop.code:
-                return _has_left_cleanly(running, frames, took_last=self._took_at == self._buffer.count)
-            if frame.f_lasti not in loop.asking:
-                return frame.f_lasti in loop.clean_ends
-        return True
+                if loop.code.co_flags & _GENERATORS:
+                    return at_yield  # From Python 3.13 on, closing a generator there need not run it.
+                return _judge_left_loop(running, frames, took_last=self._took_at == self._buffer.count)
+            if frame.f_lasti in loop.asking:
+                at_yield = LoopEnd.CLEAN
+            elif frame.f_lasti in loop.yields:
+                return at_yield
+            else:
+                return LoopEnd.CLEAN if frame.f_lasti in loop.exits else LoopEnd.IN_DOUBT
+        return LoopEnd.CLEAN
 
 
-def _has_left_cleanly(running: RunningLoop, frames: dict[int, FrameType], *, took_last: bool) -> bool:
-    """Judges a loop whose frame does not run. `frames` has those that do, from the innermost."""
-    if running.loop.code.co_flags & _GENERATORS:
-        return True  # From Python 3.13 on, closing a generator at its `yield` need not run it.
+def _judge_left_loop(running: RunningLoop, frames: dict[int, FrameType], *, took_last: bool) -> LoopEnd:
+    """Judges a loop whose function does not run. `frames` has those that do, from the innermost."""
     for frame in frames.values():
         for depth, call in enumerate(running.stack):
             if (call.frame_id, call.code) == (id(frame), frame.f_code):
                 # After an exception, its traceback keeps the frames until the caller has gone on.
                 has_returned = frame.f_lasti == call.position
-                return has_returned and _is_clean_return(running, depth, took_last=took_last)
+                return (
+                    _judge_return(running, depth, took_last=took_last) if has_returned else LoopEnd.IN_DOUBT
+                )
         is_finalizer = frame.f_code.co_flags & _GENERATORS or frame.f_code.co_name == "__del__"
         if not is_finalizer:  # Another function drops the generator, perhaps to clean up after a failure.
             break
-    return False
+    return LoopEnd.IN_DOUBT
+
+
+def _judge_return(running: RunningLoop, depth: int, *, took_last: bool) -> LoopEnd:
+    """Judges a loop after the first `depth` functions of its stack have returned."""
+    if _is_clean_return(running, depth, took_last=took_last):
+        return LoopEnd.CLEAN
+    if depth == 1 and not _flow_of(running.loop.code).can_catch:
+        return LoopEnd.ASSUMED_CLEAN
+    return LoopEnd.IN_DOUBT
 
 
 def _is_clean_return(running: RunningLoop, depth: int, *, took_last: bool) -> bool:
-    """Judges a loop after the first `depth` functions of its stack have returned."""
-    if depth == 1 and not _flow_of(running.loop.code).can_catch:
-        return True  # This is not proven, but every release commits here, and programs rely on it.
     if not all(map(is_called_directly, running.stack[:depth], running.stack[1:])):
         return False  # `map` swallows a StopIteration, and `hasattr` an AttributeError.
     for call in (*running.generators[1:], *running.stack[:depth]):
         if _flow_of(call.code).may_swallow(call.position, has_builtin_open="open" not in call.global_names):
             return False
     return took_last and is_sole_reader(running.stack, running.generators)
+
+
+def is_generator(frame: FrameType) -> bool:
+    return bool(frame.f_code.co_flags & _GENERATORS)
 
 
 def _call_in(frame: FrameType) -> Call:
@@ -169,7 +200,7 @@ def _loop_at(code: CodeType, position: int) -> Loop | None:
         head, body = flow.steps[body]
     if head.opname not in _HEADS:
         return None
-    clean = _DROPS | _YIELDS if code.co_flags & _GENERATORS else _DROPS
     reached = flow.reached_from(head.offset)
-    clean_ends = frozenset(offset for offset, name in reached.items() if name in clean)
-    return Loop(code, range(start, body), clean_ends)
+    exits = frozenset(offset for offset, name in reached.items() if name in _DROPS)
+    yields = frozenset(offset for offset, name in reached.items() if name in _YIELDS)
+    return Loop(code, range(start, body), exits, yields if code.co_flags & _GENERATORS else frozenset())

@@ -38,6 +38,10 @@ class ReaderWatch:
         """For `__iter__` and `__aiter__`: returns what the iterator must hold until it is dropped, if any."""
         return None
 
+    def generator_may_hide_failure(self) -> bool:
+        """Whether a generator may have taken what is in hand, and no loop was seen to end cleanly since."""
+        return False
+
     def close_is_clean(self) -> bool:
         """Whether a close by the caller shows that what is in hand was processed."""
         return False

@@ -55,7 +55,7 @@ ROWS = {
         shapes.closes_in_except,
         shapes.cancels_its_reader,
     ],
-    "after an exception has ended the `for` loop over it, even a caught one": [
+    "after an exception has ended a `for` loop directly over it, even a caught one": [
         shapes.swallows_ctrl_c,
         shapes.swallows_ctrl_c_around_a_generator,
         shapes.swallows_an_error_around_nested_wrappers,
