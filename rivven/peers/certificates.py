@@ -21,7 +21,7 @@ from rivven.core.start_failures import ExitCode, StartFailed
 from rivven.peers.secret import Secret
 from rivven.tls import pki
 from rivven.tls.certificate import NODE_DOMAIN
-from rivven.tls.chains import chain_problem
+from rivven.tls.chains import own_problem
 from rivven.tls.client_trust import ClientTrust, Distrusted
 from rivven.tls.contexts import check_pair
 from rivven.tls.files import KeyPair, TlsConfigError, pem_of, read_authorities, read_pair
@@ -142,7 +142,7 @@ def read_certificates(tls: PeerTlsConfig, node_id: int, now_ms: int) -> Certific
         found = Certificates(pair, read_authorities(tls.ca_path, "cluster.tls.ca_path"))
     except TlsConfigError as error:
         raise ValueError(str(error)) from None
-    problem = chain_problem(pair.chain, now_ms) or _certificate_problem(found, node_id, now_ms)
+    problem = own_problem(pair.chain, now_ms) or _certificate_problem(found, node_id, now_ms)
     if problem is not None:
         raise ValueError(f"cluster.tls.cert_path: {tls.cert_path}: {problem}")
     return found

@@ -31,6 +31,7 @@ from rivven.peers.certificates import Certificates, derived_certificates, other_
 from rivven.peers.secret import Secret, read_secrets
 from rivven.peers.tls_setup import Securing
 from rivven.tls.certificate_settings import NODE, NODES
+from rivven.tls.chains import chain_problem
 from rivven.tls.expiry_entries import certificate_expiries, dated_certificates
 from rivven.tls.material import REREAD_S
 
@@ -130,7 +131,7 @@ class LiveCredentials:
         self.current = self._make(self.secrets, self._given)
         self._trail = trail
         self._changed = changed
-        self._warn_if_shared()
+        self._warn_of_certificate()
 
     async def follow(self) -> None:
         """Watches the secret and certificate files, and reloads them when they change, until cancelled."""
@@ -171,7 +172,7 @@ class LiveCredentials:
             _log.info("%s has changed: %s", key, change)
             self._trail.event(AuditEvent(LIFECYCLE, "reload", f"peers:{key}", reason=change))
         if "cluster.tls" in changes:
-            self._warn_if_shared()
+            self._warn_of_certificate()
             self._report_expiries()
         self._changed()
 
@@ -184,7 +185,9 @@ class LiveCredentials:
         )
         self._expiries.put("cluster.tls", Expiries(own + trusted))
 
-    def _warn_if_shared(self) -> None:
+    def _warn_of_certificate(self) -> None:
+        if self._given is not None and (doubt := chain_problem(self._given.pair.chain, self._clock.now_ms())):
+            _log.warning("cluster.tls.cert_path: %s", doubt)
         if others := other_machines(self.current.certificate, self._node_id):
             _log.warning(
                 "cluster.tls: the certificate also names nodes of other machines (%s). Whoever has its key"

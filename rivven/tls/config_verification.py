@@ -7,7 +7,7 @@ ones, wrong purposes and near expiry. It changes nothing and does not use the ne
 from __future__ import annotations
 
 import ssl
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, replace
 from datetime import UTC, datetime, timedelta
 from pathlib import Path
@@ -18,7 +18,7 @@ from rivven.config.errors import ConfigError
 from rivven.config.models import Config
 from rivven.config.tls import CertificatePair, TlsConfig
 from rivven.tls.certificate_settings import files_of_issuers, outgoing_files
-from rivven.tls.chains import chain_problem
+from rivven.tls.chains import chain_problem, own_problem
 from rivven.tls.contexts import check_pair, context_of
 from rivven.tls.crls import UnusableCrl, check_signatures, parse_crls
 from rivven.tls.files import (
@@ -175,10 +175,10 @@ def _check_key_pair(
         return
     pairs.append(pair)
     leaves.append(facts[0])
-    problem = chain_problem(pair.chain, int(now.timestamp() * 1000))
-    if problem is not None:
-        yield TlsFinding(key, path, PROBLEM, problem)
-        return
+    if (finding := _chain_finding(key, path, pair.chain, now)) is not None:
+        yield finding
+        if finding.verdict == PROBLEM:
+            return
     if facts[0].extended_key_usage and "serverAuth" not in facts[0].extended_key_usage:
         yield TlsFinding(
             key, path, PROBLEM, "its purpose is not that of a server (extendedKeyUsage serverAuth)"
@@ -244,14 +244,22 @@ def _check_outgoing(config: Config, now: datetime, within: timedelta) -> Iterato
 def check_chain(key: str, path: Path, now: datetime, within: timedelta) -> Iterator[TlsFinding]:
     """Check the dates and the order of a chain that the broker shows to other servers."""
     try:
-        problem = chain_problem(read_authorities(path, key), int(now.timestamp() * 1000))
+        chain = read_authorities(path, key)
         facts = certificate_facts(path)
     except (TlsConfigError, CertificateFileError) as error:
         yield TlsFinding(key, path, PROBLEM, str(error).removeprefix(f"{key}: ").removeprefix(f"{path}: "))
         return
-    yield (
-        TlsFinding(key, path, PROBLEM, problem) if problem else _expiry_finding(key, path, facts, now, within)
-    )
+    yield _chain_finding(key, path, chain, now) or _expiry_finding(key, path, facts, now, within)
+
+
+def _chain_finding(key: str, path: Path, chain: Sequence[bytes], now: datetime) -> TlsFinding | None:
+    """A fault of the certificates after the first is a warning, because clients may not need them."""
+    now_ms = int(now.timestamp() * 1000)
+    if problem := own_problem(chain, now_ms):
+        return TlsFinding(key, path, PROBLEM, problem)
+    if doubt := chain_problem(chain, now_ms):
+        return TlsFinding(key, path, WARNING, doubt)
+    return None
 
 
 def check_bundle(key: str, path: Path, now: datetime, within: timedelta) -> Iterator[TlsFinding]:

@@ -6,7 +6,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Collection, Iterator
 from contextlib import suppress
 
 from rivven.clock import Clock
@@ -50,9 +50,9 @@ class ExpiryWatch:
             self._expiries.put(section.where, Expiries(list(_expiry_entries(section))))
         self._changed.set()
 
-    async def check_chains(self) -> None:
-        """Warn about chains that clients may refuse. A start accepts them because it has no others."""
-        await asyncio.to_thread(_check_chains, self._sections, self._clock.now_ms())
+    async def check_chains(self, keys: Collection[str] | None = None) -> None:
+        """Warn about chains in use that clients may refuse: all, or those of these configuration keys."""
+        await asyncio.to_thread(_check_chains, self._sections, keys, self._clock.now_ms())
 
     async def run(self) -> None:
         """Report each CRL that expires, until cancelled."""
@@ -127,10 +127,12 @@ def _expiry_entries(section: TlsSection) -> Iterator[Expiry]:
         yield Expiry("crl", f"{section.where}.crl_path", crl.issuer, crl.next_update_ms, notice_ms, effect)
 
 
-def _check_chains(sections: list[TlsSection], now_ms: int) -> None:
+def _check_chains(sections: list[TlsSection], keys: Collection[str] | None, now_ms: int) -> None:
     for section in sections:
         files = section.in_force.files
         for pair in (*files.pairs, *files.sni.values()):
-            problem = chain_problem(pair.chain, now_ms)
-            if problem is not None:
-                _log.warning("%s.cert_path: %s: %s", pair.where, pair.cert_path, problem)
+            key = f"{pair.where}.cert_path"
+            if keys is not None and key not in keys:
+                continue
+            if (problem := chain_problem(pair.chain, now_ms)) is not None:
+                _log.warning("%s: %s: %s", key, pair.cert_path, problem)

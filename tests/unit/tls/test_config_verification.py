@@ -168,13 +168,13 @@ def test_tls_verify_reports_a_mismatched_or_damaged_key(shop: Workshop) -> None:
     only(judged(config(whole)), PROBLEM, "server.tls.key_path", "damaged private key")
 
 
-def test_tls_verify_reports_an_unrelated_certificate_in_the_chain_file(
+def test_tls_verify_warns_of_an_unrelated_certificate_in_the_chain_file(
     shop: Workshop, tmp_path: Path
 ) -> None:
     tls, stranger = shop.pair("127.0.0.1"), Workshop(tmp_path, "Stranger")
     path = Path(tls["cert_path"])
     path.write_bytes(path.read_bytes() + stranger.ca.read_bytes())
-    only(judged(config(tls)), PROBLEM, "server.tls.cert_path", "certificate 2 issued none of the others")
+    only(judged(config(tls)), WARNING, "server.tls.cert_path", "certificate 2 issued none of the others")
 
 
 def test_tls_verify_reports_a_certificate_not_meant_for_servers(shop: Workshop) -> None:
