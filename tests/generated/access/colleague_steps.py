@@ -2,12 +2,13 @@
 
 from __future__ import annotations
 
+from contextlib import contextmanager
 from typing import NamedTuple
 
 from rivven_cli.exits import Exit
 from tests.generated.access.administrator import GROUPS, ROLES, Administrator
 from tests.generated.access.inspector import agree
-from tests.generated.access.model import Permission, Rule
+from tests.generated.access.model import BUILT_IN, Permission, Rule
 from tests.generated.access.set_model import SETS, Grant, SetModel, other_set
 from tests.generated.driver import step
 
@@ -33,7 +34,44 @@ class SetSteps(Administrator):
     def apply_both_sets(self):
         first = self.pick(SETS)
         for name in (first, other_set(first), first):
-            self._apply(name, self._some_files())
+            self._apply(name, self._some_files(), prune=self.chance(0.8))
+
+    @step(6)
+    def apply_while_a_user_is_out_of_its_file(self):
+        name = self.pick(name for name, user in self.model.users.items() if user.in_file)
+
+        @contextmanager
+        def absence():
+            user = self.model.users.pop(name)
+            self.write_users()
+            yield
+            self.model.users[name] = user
+            self.write_users()
+
+        self.apply_during(absence(), name, prune=self.chance(0.5))
+
+    def apply_during(self, absence, user, *, prune):
+        """A set grants a role. While the user is away, its files first keep the member, and then drop it."""
+        name, role = (
+            self.pick(SETS),
+            self.pick(role for role in BUILT_IN if (role, f"user:{user}") not in self.model.grants),
+        )
+        self.require(not self._has_role_by_file(role, user))
+        grant, shown = Grant(role, f"user:{user}"), f"user:{user} of {role}"
+        self._apply(name, {role: None, grant: None}, prune=False)
+        with absence:
+            self.check()
+            kept = self._apply(name, {role: None, grant: None}, prune=False)
+            agree("the changes to a suspended member", kept["changes"], [])
+            agree("the plan's suspended members", f"member {shown}" in kept.get("suspended", ()), True, kept)
+            self._apply(name, {role: None}, prune=prune)
+        members = self.site.admin.must("GET", f"/v1/roles/{role}/members")["items"]
+        found = [each.get("suspended", False) for each in members if each["member"] == grant.member]
+        agree(f"whether {shown} is suspended", found, [] if prune else [False])
+
+    def _has_role_by_file(self, role, user):
+        local = self.model.users.get(user)
+        return (role, f"user:{user}") in self.model.bindings or bool(local and role in local.roles)
 
     def _some_files(self):
         files = dict.fromkeys(acl for acl in _ACLS if self.chance(0.5))
@@ -44,8 +82,8 @@ class SetSteps(Administrator):
                 files |= dict.fromkeys(Grant(role, f"group:{each}") for each in GROUPS if self.chance(0.4))
         return files
 
-    def _apply(self, name, files):
-        other, prune, take_over = other_set(name), self.chance(0.8), self.chance(0.3)
+    def _apply(self, name, files, prune):
+        other, take_over, result = other_set(name), self.chance(0.3), None
         document = _document(files)
         self.note(f"{name}.yaml: {document}")
         line = f"apply -f {self.site.write(f'{name}.yaml', document)} --name {name} --allow-delete denials"
@@ -56,8 +94,9 @@ class SetSteps(Administrator):
             agree("the refusal names the other set", f"the set {other}" in said, True, said)
         else:
             self._sets.apply(name, files, prune=prune, take_over=take_over)
-            self.run(line)
+            result = self.run(line)
         self._check_stored()
+        return result
 
     def _check_stored(self):
         """Requests show a right only while somebody has it, so this also compares what is stored."""
@@ -80,7 +119,7 @@ def _document(files):
             "members": [each.member for each in files if isinstance(each, Grant) and each.role == role],
         }
         | ({"permissions": _as_entries(files[role])} if files[role] else {})
-        for role in ROLES
+        for role in (*ROLES, *BUILT_IN)
         if role in files
     ]
     acls = [

@@ -10,6 +10,7 @@ from contextlib import closing, contextmanager
 
 from rivven.errors import ErrorCode
 from tests.generated.access.administrator import DIRECTORY_USERS, GROUPS
+from tests.generated.access.colleague_steps import SetSteps
 from tests.generated.access.credential_steps import TokenSteps
 from tests.generated.access.inspector import agree
 from tests.generated.access.model import Credential, Permission, Rule
@@ -24,7 +25,7 @@ _SERVICE = "service"
 """It owns a token, and is in no directory."""
 
 
-class DirectorySteps(UserSteps, RoleSteps, RuleSteps, TokenSteps):
+class DirectorySteps(SetSteps, UserSteps, RoleSteps, RuleSteps, TokenSteps):
     def __init__(self, site):
         super().__init__(site)
         self._groups: dict[str, set[str]] = {}
@@ -90,6 +91,23 @@ class DirectorySteps(UserSteps, RoleSteps, RuleSteps, TokenSteps):
                 self._remove(self._some_enabled_user(), deletes=False)
         if leaves:
             self._wait_for_lookups()
+
+    @step(3)
+    def apply_while_a_user_is_out_of_the_directory(self):
+        self._apply_during_absence(self._some_enabled_user(), prune=self.chance(0.5))
+
+    def _apply_during_absence(self, name, *, prune):
+        @contextmanager
+        def absence():
+            groups = self._groups[name]
+            self._remove(name, deletes=self.chance(0.5))
+            self._wait_for_lookups()
+            yield
+            self._put(name, groups)
+            self._wait_for_lookups()
+
+        self.require(OF_DIRECTORY + name not in self.model.users)
+        self.apply_during(absence(), OF_DIRECTORY + name, prune=prune)
 
     def _some_enabled_user(self):
         return self.pick(self.model.directory).removeprefix(OF_DIRECTORY)
@@ -182,6 +200,10 @@ class DirectorySteps(UserSteps, RoleSteps, RuleSteps, TokenSteps):
         if not self.site.has_directory_users:
             return
         self._live_through_everything()
+        self._admit("del", set())
+        for prune in (True, False):
+            self._apply_during_absence("del", prune=prune)
+            self._check_all([self._logins["del"]])
         with closing(Session(self.site.broker, self._of_service)) as session:
             agree("the token of a name in no directory logs in", session.connect("OAUTHBEARER"), True)
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from contextlib import closing, contextmanager
 
-from tests.generated.access.colleague_steps import FormSteps, SetSteps
+from tests.generated.access.colleague_steps import FormSteps
 from tests.generated.access.credential_steps import RevocationSteps, TokenSteps
 from tests.generated.access.directory_steps import DirectorySteps
 from tests.generated.access.namespace_steps import NamespaceSteps
@@ -35,7 +35,7 @@ class AccessScenario(UserSteps, RoleSteps, RuleSteps, TokenSteps, RevocationStep
         assert not [(probe.key, allowed) for probe, allowed in inspector.unseen]
 
 
-class SharedAccessScenario(DirectorySteps, NamespaceSteps, SetSteps, FormSteps, AccessScenario):
+class SharedAccessScenario(DirectorySteps, NamespaceSteps, FormSteps, AccessScenario):
     """Adds the steps that are not played on 0.6.0: a directory, a second namespace, sets and stale forms."""
 
 
