@@ -16,6 +16,7 @@ from rivven.app.client_limits import build_admission, follow_connection_limits
 from rivven.app.clock_skew_monitor import ClockWatch
 from rivven.app.coordinator_handover import hand_over_groups
 from rivven.app.credential_expiry import follow_expiries
+from rivven.app.crl_tokens import TokensFollowCrls
 from rivven.app.dynamic_settings import follow_dynamic_settings
 from rivven.app.first_start import ensure_credentials, ensure_dev_certificates
 from rivven.app.founding import record_cluster
@@ -128,6 +129,7 @@ class Broker:
         start_log_checks(s)
         watch_storage_metrics(s)
         s.tls.trust_changed.append(s.sessions.recheck_soon)
+        TokensFollowCrls(s).start()
         s.tls.follow(s.tasks)
         follow_expiries(s)
         if s.client_certificates is not None:

@@ -67,6 +67,10 @@ class Crl:
         return self.this_update_ms, self.number
 
     @property
+    def issuer_name(self) -> x509.Name:
+        return self._list.issuer
+
+    @property
     def pem(self) -> bytes:
         return self._list.public_bytes(Encoding.PEM)
 

@@ -28,6 +28,7 @@ from rivven.tls.crl_reload_rules import KnownCrls
 from rivven.tls.expiry import ExpiryWatch
 from rivven.tls.files import TlsConfigError, paths_of
 from rivven.tls.reloadable_section import Reload, TlsSection, chains_of
+from rivven.tls.revoked_certificates import RevokedCertificates
 from rivven.tls.stored_crls import StoredCrls
 
 REREAD_S = 5.0
@@ -53,6 +54,8 @@ class TlsMaterial:
     ) -> None:
         self.trust_changed: list[Callable[[str], object]] = []
         """Callbacks that get the reason, for the log, when client certificates must be checked again."""
+        self.lists_changed: list[Callable[[], object]] = []
+        """Callbacks for when `revoked_certificates` may answer differently."""
         self._config = config
         self._clock = clock
         self._metrics = metrics
@@ -93,6 +96,14 @@ class TlsMaterial:
         """The certificates (DER) of the authorities whose clients some listener accepts."""
         asking = (section for section in self._sections.values() if section.requests_client_certificate)
         return {der for section in asking for der in section.in_force.files.authorities}
+
+    def revoked_certificates(self) -> RevokedCertificates:
+        """What the lists of all sections revoke now."""
+        sections = self._sections.values()
+        known = [section.in_force.lists for section in sections]
+        crls = [crl for lists in known for crl in (*lists.crls, *lists.retired)]
+        authorities = [each for section in sections for each in section.known_authorities]
+        return RevokedCertificates(crls, authorities, self._clock.now_ms())
 
     def server_chains(self) -> Mapping[str, tuple[bytes, ...]]:
         """The chains that are presented to clients, by the configuration keys of their pairs."""
@@ -201,6 +212,7 @@ class TlsMaterial:
             reload = await asyncio.to_thread(section.read_again, self._clock.now_ms())
             if reload.now is not section.in_force:
                 self._apply_reload(section, reload)
+                await self.expiry.check_chains(reload.changed)
             if known.issuperset(reload.problems):
                 break
             if attempt < ATTEMPTS - 1:
@@ -230,6 +242,9 @@ class TlsMaterial:
         about_trust = [key for key in reload.changed if key.endswith((".ca_path", ".crl_path"))]
         if about_trust:
             self._notify_trust_changed(f"{' and '.join(about_trust)} changed")
+        if reload.now.trust is not before.trust:
+            for tell in self.lists_changed:
+                tell()
 
     def _report(self, section: TlsSection, problems: tuple[str, ...]) -> None:
         where = section.where

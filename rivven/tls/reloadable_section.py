@@ -128,6 +128,12 @@ class TlsSection:
         return trust
 
     @property
+    def known_authorities(self) -> list[x509.Certificate]:
+        """The CAs of `ca_path`, and the issuing CAs that clients have sent or the file of lists holds."""
+        trust = self.in_force.trust
+        return [] if trust is None else [*trust.authorities, *self.in_force.lists.issuers, *self._shown]
+
+    @property
     def crl_problems(self) -> tuple[str, ...]:
         """Why revocation lists count that the file no longer has, one line for each."""
         return self._crl_messages(self.in_force.lists)

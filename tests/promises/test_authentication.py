@@ -559,6 +559,17 @@ def test_reloaded_trust_closes_and_refuses_a_certificate_on_every_listener(site,
     assert all(map(bearer.works, bystanders))
 
 
+def test_crl_revokes_the_tokens_of_its_certificates_and_no_others(site, keep):
+    stolen, other = site.clients.issue(fresh()), site.clients.issue(fresh())
+    token, kept = (new_token(site.web.with_certificate(site.files(each))) for each in (stolen, other))
+    client = keep(token_client(site, token))
+    site.publish_crl(stolen)
+    assert client.is_closed()
+    assert_token_is_refused(site, token)
+    assert site.web.get(f"/v1/tokens/{token['info']['id']}").json["state"] == "revoked"
+    assert site.web.with_token(kept["token"]).get(WHOAMI).status == 200
+
+
 def test_renewed_server_certificate_is_served_on_every_listener_and_drops_no_client(site, admin):
     ports = [site.port(name) for name in (SASL, MTLS, SASL_OVER_MTLS, "admin", "rest")]
     assert len(set(map(served_by, ports))) == 1

@@ -51,7 +51,7 @@ class TokenOwners:
         self._login_bytes = 0
         self._pending_groups: dict[str, OwnerGroups] = {}
         self._pending_revocations: dict[str, int] = {}
-        """By token id: when its owner was found disabled."""
+        """By token id: when it was found that the token must be revoked."""
         self._storing: asyncio.Task[None] | None = None
 
     def start(self, recheck_sessions: Callable[[], object]) -> None:
@@ -176,8 +176,7 @@ class TokenOwners:
         if user is None or user.enabled or user.source == "file":
             return
         for token_id in sorted(self.tokens_ended_by_disabling(owner)):
-            self._pending_revocations.setdefault(token_id, self._clock.now_ms())
-            self._store_soon()
+            self.revoke_soon(token_id)
 
     def tokens_ended_by_disabling(self, owner: Principal) -> set[str]:
         now_ms = self._clock.now_ms()
@@ -213,6 +212,15 @@ class TokenOwners:
         return {} if image is None else image.of(Transforms).by_name
 
     # -- storing ---------------------------------------------------------------------------------------------
+
+    def revoke_soon(self, token_id: str) -> bool:
+        """Revoke a token here at once, and in the metadata when possible. False if it is revoked already."""
+        token = self.find(token_id)
+        if token is None or token.revoked_at_ms is not None:
+            return False
+        self._pending_revocations[token_id] = self._clock.now_ms()
+        self._store_soon()
+        return True
 
     def _store_soon(self) -> None:
         self._recheck_sessions()
