@@ -96,6 +96,7 @@ def create(
     if len(given) != 1 or (certificate and fingerprint):
         raise click.UsageError("Give one of --certificate, --fingerprint, --serial, --jti and --subject.")
     [(kind, value)] = given
+    _check_subject_options(subject, issuer, issued_before)
     times = {}
     facts: dict[str, Any]
     if issued_before is not None:
@@ -134,6 +135,15 @@ def create(
         click.echo("rivven: no open session and no API token rests on it", err=True)
     for warning in filter(None, dict.fromkeys(warnings)):
         warn(f"warning: {warning}")
+
+
+def _check_subject_options(subject: str | None, issuer: str | None, issued_before: int | None) -> None:
+    if subject and issued_before is None:
+        raise click.UsageError("--subject needs --issued-before, such as --issued-before now.")
+    if subject and not issuer:
+        raise click.UsageError("--subject needs --issuer.")
+    if issued_before is not None and not subject:
+        raise click.UsageError("--issued-before goes only with --subject.")
 
 
 class _RevocationEffect:

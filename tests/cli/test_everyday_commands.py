@@ -213,6 +213,12 @@ def test_token_gets_a_new_secret_by_rotation_and_is_not_listed_once_revoked(rivv
     rivven("auth token rotate ci", Exit.NOT_FOUND)
 
 
+def test_revocation_of_a_subject_names_the_option_that_is_missing(rivven):
+    assert "--issued-before" in rivven("revocation create --subject eve --issuer idp", Exit.USAGE).err
+    assert "--issuer" in rivven("revocation create --subject eve --issued-before now", Exit.USAGE).err
+    assert "--subject" in rivven("revocation create --jti 1 --issued-before now", Exit.USAGE).err
+
+
 def test_revocation_is_listed_until_it_is_deleted(rivven):
     create = "revocation create --subject eve --issuer idp --issued-before now --forget-after 90d"
     rivven(f"{create} --dry-run")
