@@ -11,7 +11,7 @@ from tests.cli.in_process import Terminal
 from tests.conformance.web import web_of
 from tests.conformance.wire import Wire
 from tests.console.visitor import Visitor
-from tests.interop.test_ldap_names import auth, started, token_for
+from tests.shipped.plain_logins import PlainLoginBroker
 from tests.shipped.slapd import Slapd, dn_of
 
 pytestmark = pytest.mark.medium
@@ -26,8 +26,11 @@ def slapd(tmp_path_factory):
 @pytest.fixture(scope="module")
 def broker(slapd, tmp_path_factory):
     """It rechecks nobody while the tests run, so only commands and logins cause look-ups."""
-    extra = auth(slapd, 3600, recheck=86_400, user_filter="(title=user)")
-    yield from started(tmp_path_factory.mktemp("broker"), extra)
+    settings = slapd.settings(user_filter="(title=user)")
+    provider = {"name": "ldap", "settings": settings, "timeout_secs": 60, "recheck_secs": 86_400}
+    extra = {"auth": {"password_provider": provider, "removal_grace_secs": 3600}}
+    with PlainLoginBroker(tmp_path_factory.mktemp("broker"), extra=extra).unharmed() as made:
+        yield made
 
 
 def apply(broker, name, members, options=""):
@@ -65,7 +68,7 @@ def test_set_keeps_a_suspended_membership_until_it_prunes_it(broker, slapd, name
 def test_listings_exports_and_reports_mark_suspended_grants(broker, slapd):
     operator, who = Terminal(broker), slapd.add_user("cy", title="user")
     operator("role grant consumer user:cy")
-    token = token_for(broker, "cy", who)["info"]["id"]
+    token = web_of(broker).as_user(who).post("/v1/tokens", {"name": "job"}).json["info"]["id"]
     set_title(broker, slapd, "cy", "gone")
     assert "user:cy (suspended)" in operator("role describe consumer").out
     described = operator.json("role describe consumer")
