@@ -11,7 +11,7 @@ from tests.console.visitor import Visitor
 from tests.features.transforms import guests
 from tests.features.transforms.modules import import_module
 from tests.shipped.cluster import ShippedCluster
-from tests.shipped.earlier import RELEASED, SEVENTH_RELEASE, program_of
+from tests.shipped.earlier import EIGHTH_RELEASE, RELEASED, SEVENTH_RELEASE, program_of
 from tests.shipped.tenants import admin_of, api_of, make_tenant
 
 pytestmark = [pytest.mark.cluster, pytest.mark.slow, pytest.mark.timeout(300)]
@@ -109,7 +109,11 @@ def test_every_route_that_reports_on_all_nodes_names_a_stopped_node(tmp_path):
 
 @pytest.mark.parametrize(
     ("commit", "too_old_to_clear"),
-    [(RELEASED, []), pytest.param(SEVENTH_RELEASE, [1], marks=pytest.mark.nightly)],
+    [
+        (RELEASED, []),
+        pytest.param(EIGHTH_RELEASE, [], marks=pytest.mark.nightly),
+        pytest.param(SEVENTH_RELEASE, [1], marks=pytest.mark.nightly),
+    ],
 )
 def test_nodes_of_this_version_and_of_a_release_answer_each_other(tmp_path, commit, too_old_to_clear):
     cluster = cluster_with_a_directory(tmp_path)

@@ -1,4 +1,4 @@
-"""Erasure and `audit report` where the previous release and this version meet: as nodes, and as commands."""
+"""Erasure and `audit report` where an earlier release and this version meet: as nodes, and as commands."""
 
 from __future__ import annotations
 

@@ -32,6 +32,7 @@ from tests.shipped.cluster import ShippedCluster
 from tests.shipped.command import RIVVEN, execute
 from tests.shipped.connection import Account
 from tests.shipped.earlier import (
+    EIGHTH_RELEASE,
     FIFTH_RELEASE,
     FOURTH_RELEASE,
     RELEASED,
@@ -150,6 +151,7 @@ def finish(client, node, name):
         (RELEASED, False, False),
         (RELEASED, False, True),
         (RELEASED, True, False),
+        (EIGHTH_RELEASE, True, False),
         (SEVENTH_RELEASE, True, False),
         (SIXTH_RELEASE, True, False),
         (FIFTH_RELEASE, True, False),

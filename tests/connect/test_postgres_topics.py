@@ -19,7 +19,7 @@ from tests.connect.postgres import Postgres
 from tests.connect.shop import Shop, line_of
 from tests.features.transforms.runners import CommittedReader, Runner
 from tests.shipped.connection import Account
-from tests.shipped.earlier import RELEASED, SEVENTH_RELEASE, program_of
+from tests.shipped.earlier import EIGHTH_RELEASE, SEVENTH_RELEASE, program_of
 from tests.shipped.plain_logins import PlainLoginBroker
 from tests.shipped.tenants import admin_of
 from tests.shipped.waiting import until
@@ -317,7 +317,7 @@ def test_source_in_a_real_runner_notices_a_new_mask_on_keys(shop, admin, tmp_pat
 @pytest.mark.nightly
 def test_source_that_learns_of_its_mask_by_an_upgrade_goes_on_without_a_snapshot(shop, admin, tmp_path):
     with broker_mask(admin, shop, when="write"):
-        with runner_of(shop, tmp_path / "before", program=program_of(RELEASED, tmp_path)) as runner:
+        with runner_of(shop, tmp_path / "before", program=program_of(EIGHTH_RELEASE, tmp_path)) as runner:
             runner.says("the source streams")
             runner.stop()
         shop.released()

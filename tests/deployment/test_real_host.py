@@ -8,6 +8,7 @@ import pytest
 from tests.deployment.programs import program
 from tests.deployment.real_host import backup, first_day, growth, key_service, power, unit, upgrade, volumes
 from tests.deployment.real_host.server import running_server
+from tests.shipped.earlier import EIGHTH_RELEASE
 from tests.shipped.openbao import openbao_program
 
 pytestmark = [pytest.mark.cluster, pytest.mark.nightly, pytest.mark.timeout(7200)]
@@ -46,7 +47,7 @@ def test_single_node_keeps_its_records_through_outages_a_power_cut_and_a_restore
 
 
 def test_released_node_is_upgraded_grows_to_three_and_rotates_its_secret(tmp_path):
-    with running_server(tmp_path, DEBIAN_12, upgrade.EIGHTH_RELEASE, [program("minio")]) as server:
+    with running_server(tmp_path, DEBIAN_12, EIGHTH_RELEASE, [program("minio")]) as server:
         server.follow(
             first_day.set_up_one_node,
             first_day.connect_an_application,

@@ -1,4 +1,4 @@
-"""A node of the last release has no findings, so `cluster status` judges its views."""
+"""A node of 0.7.0 has no findings, so `cluster status` judges its views."""
 
 import pytest
 

@@ -23,7 +23,7 @@ from tests.interop.samples import samples
 from tests.shipped.cluster import ShippedCluster
 from tests.shipped.command import execute
 from tests.shipped.connection import Account
-from tests.shipped.earlier import RELEASED, program_of
+from tests.shipped.earlier import EIGHTH_RELEASE, RELEASED, program_of
 from tests.shipped.plain_logins import PlainLoginBroker
 from tests.shipped.slapd import GROUPS, Slapd, account, dn_of
 from tests.shipped.trail import events
@@ -363,7 +363,7 @@ def test_node_without_the_provider_follows_suspensions_and_returns_and_prevents_
 def test_missing_users_grants_end_while_a_node_of_0_8_0_runs_whose_backup_would_free_them(slapd, tmp_path):
     cluster = ShippedCluster(tmp_path / "cluster", 2, settings=SETTINGS, extra=auth(slapd, 1))
     old, new = cluster[1], cluster[2]
-    old.program = program_of("1cd84a0e", tmp_path)
+    old.program = program_of(EIGHTH_RELEASE, tmp_path)
     with cluster:
         tokens = {}
         for name in ("left-during", "left-later"):
@@ -452,12 +452,13 @@ def test_restore_gives_namesakes_nothing_and_a_returning_user_everything(slapd, 
         broker.until(lambda: status_with(broker, tokens["returns"]) == 200)
 
 
-def test_last_release_opens_a_backup_with_the_directorys_users(slapd, tmp_path):
+@pytest.mark.parametrize("commit", [RELEASED, pytest.param(EIGHTH_RELEASE, marks=pytest.mark.nightly)])
+def test_release_opens_a_backup_with_the_directorys_users(slapd, tmp_path, commit):
     with broker_with_backup(slapd, tmp_path) as broker:
         token_for(broker, "ann")
         wait_for_backup(broker)
         arguments = ["cluster", "restore", "--dry-run", "--force", "--config", broker.config_path]
-        done = execute([program_of(RELEASED, tmp_path), *arguments], timeout=120)
+        done = execute([program_of(commit, tmp_path), *arguments], timeout=120)
         assert done.returncode == 0, done.stderr
 
 

@@ -9,8 +9,10 @@ from pathlib import Path
 
 import pytest
 
-RELEASED = "1cd84a0e"
-"""0.8.0, which knows cluster level 11."""
+RELEASED = "947db6ea"
+"""0.9.0, which knows cluster level 11."""
+EIGHTH_RELEASE = "1cd84a0e"
+"""0.8.0, which also knows cluster level 11: no upload history, shared suspensions or times in cursors."""
 SEVENTH_RELEASE = "409de0c4"
 """0.7.0, which also knows cluster level 11: no findings, records over HTTP or backup folders."""
 SIXTH_RELEASE = "f9bf25dd"

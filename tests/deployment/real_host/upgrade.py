@@ -1,12 +1,12 @@
-"""Stages that follow the upgrade page, on a node that 0.8.0 has installed."""
+"""Stages that follow the upgrade page, on a node that 0.8.0 has installed.
+
+The unit of that release names the backup's folder, and its reload fails.
+"""
 
 from tests.architecture.source import ROOT
 from tests.deployment.real_host.backup import mount_export
 from tests.deployment.real_host.disk import SOURCE
 from tests.deployment.real_host.server import section
-
-EIGHTH_RELEASE = "1cd84a0e"
-"""0.8.0, whose unit names the backup's folder, and whose reload fails."""
 
 UNIT = "/etc/systemd/system/rivven.service"
 

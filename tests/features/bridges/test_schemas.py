@@ -23,7 +23,7 @@ from tests.conformance.client import Client
 from tests.features.bridges.sites import PATIENT, SECONDS, Site, told_to_bridge
 from tests.shipped.broker import FOR_EARLIER_COMMITS, ShippedBroker
 from tests.shipped.cluster import ShippedCluster
-from tests.shipped.earlier import RELEASED, SIXTH_RELEASE, program_of
+from tests.shipped.earlier import EIGHTH_RELEASE, RELEASED, SIXTH_RELEASE, program_of
 from tests.shipped.registry import RegistryHttp, confluent_client, record, user_with
 from tests.shipped.tenants import make_tenant, rivven_as
 
@@ -229,15 +229,16 @@ def test_bridges_from_and_to_0_6_0_copy_records_and_reserve_the_ids_in_them(tmp_
 
 
 @pytest.mark.nightly
-def test_single_node_with_a_bridge_can_go_back_to_the_last_release(source, tmp_path):
-    here, broker = namespace_at(source, "back"), ShippedBroker(tmp_path / "target")
+@pytest.mark.parametrize("commit", [RELEASED, EIGHTH_RELEASE])
+def test_single_node_with_a_bridge_can_go_back_to_a_release(source, tmp_path, commit):
+    here, broker = namespace_at(source, f"back-{commit}"), ShippedBroker(tmp_path / "target")
     here.create("events")
     write(here, "events", record("order", name="shop.Paid"), {"order": "seven"}, **BY_RECORD)
     with broker:
         Site(broker).bridge("back", here, ["events"])
         Site(broker).caught_up("back")
     write(here, "events", record("order", name="shop.Paid"), {"order": "eight"}, **BY_RECORD)
-    broker.program = program_of(RELEASED, tmp_path)
+    broker.program = program_of(commit, tmp_path)
     with broker:
         assert decoded(Site(broker), "events", 2) == [{"order": "seven"}, {"order": "eight"}]
 

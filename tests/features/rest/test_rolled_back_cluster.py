@@ -10,7 +10,7 @@ from tests.features.bridges.sites import Site
 from tests.features.rest.reading import write
 from tests.shipped.broker import ShippedBroker
 from tests.shipped.cluster import ShippedCluster
-from tests.shipped.earlier import RELEASED, program_of
+from tests.shipped.earlier import EIGHTH_RELEASE, program_of
 from tests.shipped.records_http import once_available
 
 pytestmark = [pytest.mark.cluster, pytest.mark.slow, pytest.mark.timeout(600)]
@@ -184,7 +184,7 @@ def test_cursor_skips_nothing_after_the_only_replica_is_rolled_back(tmp_path):
 def test_nodes_of_0_8_0_and_newer_ones_continue_each_others_cursors(tmp_path):
     cluster = ShippedCluster(tmp_path)
     old, new = cluster[1], cluster[2]
-    old.program = program_of(RELEASED, tmp_path)
+    old.program = program_of(EIGHTH_RELEASE, tmp_path)
     with cluster:
         topic = cluster.create_topic(factor=3, retention_ms=-1)
         released = read(old, topic)["cursor"]

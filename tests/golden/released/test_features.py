@@ -16,6 +16,7 @@ from tests.shipped.broker import ADMIN
 from tests.shipped.command import RIVVEN
 from tests.shipped.connection import Account
 from tests.shipped.earlier import (
+    EIGHTH_RELEASE,
     FIFTH_RELEASE,
     FOURTH_RELEASE,
     RELEASED,
@@ -32,6 +33,7 @@ pytestmark = [pytest.mark.cluster, pytest.mark.slow, pytest.mark.timeout(400)]
 @pytest.fixture(
     params=[
         RELEASED,
+        pytest.param(EIGHTH_RELEASE, marks=pytest.mark.nightly),
         pytest.param(SEVENTH_RELEASE, marks=pytest.mark.nightly),
         pytest.param(SIXTH_RELEASE, marks=pytest.mark.nightly),
         pytest.param(FIFTH_RELEASE, marks=pytest.mark.nightly),

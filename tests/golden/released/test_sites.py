@@ -17,6 +17,7 @@ from tests.golden.released import access, unfinished
 from tests.golden.released.sites import KINDS, Site
 from tests.shipped.command import RIVVEN, execute
 from tests.shipped.earlier import (
+    EIGHTH_RELEASE,
     FIFTH_RELEASE,
     FOURTH_RELEASE,
     RELEASED,
@@ -39,6 +40,7 @@ ARCHIVES = [
     )
     for commit in (
         RELEASED,
+        EIGHTH_RELEASE,
         SEVENTH_RELEASE,
         SIXTH_RELEASE,
         FIFTH_RELEASE,
