@@ -17,7 +17,7 @@ from typing import TYPE_CHECKING, TypeVar
 from cryptography import x509
 
 from rivven.config.tls import CertificatePair, TlsConfig
-from rivven.tls.chains import chain_problem
+from rivven.tls.chains import replacement_problem
 from rivven.tls.client_trust import ClientTrust
 from rivven.tls.contexts import check_pair, context_of
 from rivven.tls.crl_reload_rules import ISSUERS_MAX, KnownCrls, merge_crls
@@ -334,7 +334,7 @@ class _SectionReading:
                 file = f"{key}.cert_path: {settings.cert_path}"
                 if lost := self._lost_hosts_problem(old, pair):
                     self.lost_hosts.append(f"{file}: {lost}")
-                if problem := chain_problem(pair.chain, self._now_ms) or lost:
+                if problem := replacement_problem(old.chain, pair.chain, self._now_ms) or lost:
                     raise TlsConfigError(f"{file}: {problem}")
             return pair
 

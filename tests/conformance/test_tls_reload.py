@@ -226,6 +226,14 @@ def test_broken_certificate_and_key_pair_keeps_the_old_one_and_raises_an_alarm(
     assert world.broker.metric('rivven_tls_refused{section="server.tls"}') == 0
 
 
+def test_renewal_with_a_surplus_certificate_is_served_with_a_warning(world: World) -> None:
+    leaf = world.root.issue()
+    world.show(Issued(leaf.certificate, leaf.key, (Authority("surplus").certificate,)))
+    world.broker.until(lambda: world.broker.logs("certificate 2 issued none of the others"))
+    with Client(world.connection()) as client:
+        assert client.metadata().brokers
+
+
 def test_certificate_without_the_advertised_name_is_refused_and_clients_still_connect(world: World) -> None:
     working = world.show(world.root.issue())
     world.wait_shown(working)

@@ -12,7 +12,7 @@ from rivven.config.tls import TlsConfig
 from rivven.server.transport import TlsTransport, WouldBlock
 from rivven.tls.files import paths_of
 from rivven.tls.reloadable_section import TlsSection
-from tests.shipped.authority import Authority
+from tests.shipped.authority import Authority, Issued
 from tests.shipped.tls_engines import BOTH
 
 NAME = "kafka.example"
@@ -67,6 +67,32 @@ def test_certificate_renewed_alone_is_served_with_its_old_or_a_new_key(tmp_path,
         section.take(section.read_again(clock.now_ms()))
         assert section.in_force.engine == engine
         assert served(section, NAME) == renewed.der
+
+
+@pytest.mark.parametrize("engine", BOTH)
+@pytest.mark.parametrize("has_issuer", [False, True])
+@pytest.mark.parametrize("surplus", ["another CA", "an expired root", "itself again"])
+def test_reload_accepts_a_surplus_certificate_as_the_start_does(tmp_path, engine, has_issuer, surplus):
+    def renew():
+        leaf = issuer.issue(dns=[NAME])
+        extra = {
+            "another CA": Authority("other", root).certificate,
+            "an expired root": Authority("former", seconds=-60.0).certificate,
+            "itself again": leaf.certificate,
+        }[surplus]
+        return leaf, Issued(leaf.certificate, leaf.key, (extra, *leaf.chain)).write(tmp_path, "leaf")
+
+    root, clock = Authority(), SystemClock()
+    issuer = Authority("issuer", root) if has_issuer else root
+    leaf, (cert_path, key_path) = renew()
+    settings = TlsConfig(cert_path=cert_path, key_path=key_path)
+    section = TlsSection(settings, "server.tls", with_rustls=engine == "rustls")
+    section.load(clock.now_ms())
+    assert served(section, NAME) == leaf.der
+    leaf, _ = renew()
+    reload = section.read_again(clock.now_ms())
+    section.take(reload)
+    assert (reload.problems, served(section, NAME)) == ((), leaf.der)
 
 
 def test_every_file_of_a_section_is_watched(tmp_path):

@@ -122,20 +122,30 @@ def broken_pairs() -> dict[str, tuple[Callable[[World], object], str]]:
             write("leaf", lambda world: world.root.issue(begin=DAY_S)),
             "certificate 1 is not valid before",
         ),
-        "a chain of strangers": (
-            write(
-                "leaf",
-                lambda world: Issued(
-                    world.leaf.certificate, world.leaf.key, (Authority("stranger").certificate,)
-                ),
-            ),
-            "certificate 2 issued none of the others",
-        ),
         "a weak key": (
             write("leaf", lambda world: world.root.issue(key=rsa_key(1024))),
             "ee key too small",
         ),
     }
+
+
+@pytest.mark.parametrize("fault", ["of another name", "of another key", "expired"])
+def test_tls_reload_keeps_a_chain_with_a_valid_issuer_if_the_new_one_has_none(
+    world: World, fault: str
+) -> None:
+    issuer = Authority("issuer", world.root)
+    issuer.issue().write(world.directory, "leaf")
+    assert world.again().problems == ()
+    wrong = {
+        "of another name": Authority("other", world.root),
+        "of another key": Authority("issuer", world.root),
+        "expired": Authority("issuer", world.root, seconds=-60.0),
+    }[fault]
+    leaf = (wrong if fault == "expired" else issuer).issue()
+    Issued(leaf.certificate, leaf.key, (wrong.certificate,)).write(world.directory, "leaf")
+    reload = world.again()
+    assert reload.changed == ()
+    assert ["no valid certificate" in problem for problem in reload.problems] == [True]
 
 
 @pytest.mark.parametrize("what", broken_pairs())
