@@ -309,6 +309,11 @@ class TopicConfig:
         return "delete" in self.cleanup_policy
 
     @property
+    def expires_by_time(self) -> bool:
+        """Whether retention.ms limits the age of the topic's records."""
+        return self.deletes and self.retention_ms >= 0
+
+    @property
     def deletes_locally(self) -> bool:
         """Whether retention deletes local segments.
 

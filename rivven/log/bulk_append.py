@@ -154,7 +154,7 @@ class AppendPass:
                 or not owner.leads
                 or timestamp < 0
                 or attributes & _OF_A_TRANSACTION
-                or (segment := self._segment_for(log, loaded, size, last)) is None
+                or (segment := self._segment_for(log, loaded, size, last, timestamp)) is None
             ):
                 bases.append(NOT_APPENDED)
                 continue
@@ -198,7 +198,7 @@ class AppendPass:
             yield log, loaded, segment, file, stored, position, base, end
 
     def _segment_for(
-        self, log: PartitionLog, loaded: LoadedLog, size: int, last_offset: int
+        self, log: PartitionLog, loaded: LoadedLog, size: int, last_offset: int, timestamp: int
     ) -> Segment | None:
         """Returns the active segment if the log can take a usual batch now, and otherwise None."""
         writer, context = log.writer, self._context
@@ -216,6 +216,7 @@ class AppendPass:
             and room.config is log.config is self._config
             and segment.end_position + size <= room.position_max
             and last_offset <= room.offset_max
+            and timestamp <= room.timestamp_max
             and room.began_ms <= self._now_ms < room.roll_ms
             and (not log.config.encryption_enabled or self._may_seal(log, segment))
             # The write overtakes no queued batch, and will not stall the event loop.

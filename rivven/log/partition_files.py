@@ -217,6 +217,6 @@ def load_active(files: Files, cache: FileCache, segment: Segment, plan: OpenPlan
     segment.max_timestamp = max(segment.max_timestamp, -1)
     # The first batch tells the segment's age, for the next roll.
     for _, first in headers_from(cache, segment):
-        segment.first_timestamp = first.max_timestamp
-        segment.first_append_ms = min(first.max_timestamp, plan.now_ms)
+        segment.first_timestamp = first.trusted_timestamp
+        segment.first_append_ms = min(segment.first_timestamp, plan.now_ms)
         break

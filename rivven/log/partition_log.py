@@ -27,8 +27,8 @@ from rivven.log.compaction.plan import CleanableView, is_early_roll_due
 from rivven.log.context import LogContext
 from rivven.log.reader import LogReader
 from rivven.log.replica_writer import ReplicaWriter
-from rivven.log.segment import UNKNOWN_TIMESTAMP
-from rivven.log.segment_index import load_index
+from rivven.log.segment import UNKNOWN_TIMESTAMP, Segment
+from rivven.log.segment_index import load_timestamps
 from rivven.log.segment_scan import BatchDamaged
 from rivven.log.store import LoadedLog, LogStore
 from rivven.log.writer import LogWriter
@@ -136,8 +136,8 @@ class PartitionLog(LogStore):
         segments = [segment for segment in self.closed_segments() if segment.end_offset <= bound]
         if not segments or loaded.replacing:
             return None
-        if self._needs_timestamps() and self._load_timestamps(loaded, len(segments)):
-            return None  # The compaction lags cannot be judged until the timestamps are loaded.
+        if self._lacking_timestamps(loaded):
+            return None
         # Compaction keeps each producer's last batch, and the log's, if only as empty ones.
         last_offsets = {
             producer_id: entry.batches[-1].last_offset if entry.batches else entry.last_offset
@@ -159,30 +159,29 @@ class PartitionLog(LogStore):
     async def aborted_entries(self, start: int, end: int) -> bytes:
         return await self.reader.aborted_entries(start, end)
 
-    def _needs_timestamps(self) -> bool:
-        return self.config.min_compaction_lag_ms > 0 or self.config.max_compaction_lag_ms < LONG_MAX
+    def _lacking_timestamps(self, loaded: LoadedLog) -> list[Segment]:
+        """The segments whose timestamps are not loaded, if a compaction lag or retention needs them."""
+        config = self.config
+        has_lag = config.min_compaction_lag_ms > 0 or config.max_compaction_lag_ms < LONG_MAX
+        if not (config.compacted and (has_lag or config.expires_by_time)):
+            return []
+        return [segment for segment in loaded.segments if segment.max_timestamp == UNKNOWN_TIMESTAMP]
 
-    def _load_timestamps(self, loaded: LoadedLog, count: int) -> bool:
-        """Start loading unknown timestamps of the first `count` segments. Returns whether any is unknown."""
-        unknown = [
-            segment for segment in loaded.segments[:count] if segment.max_timestamp == UNKNOWN_TIMESTAMP
-        ]
-        if not unknown:
+    async def load_cleaning_timestamps(self) -> bool:
+        """Loads the timestamps that `cleanable` lacks after a start or a swap. False if it lacks none."""
+        loaded, context = self.loaded, self.context
+        if loaded is None or loaded.replacing or not self.online:
             return False
-        context, interval = self.context, self.config.index_interval_bytes
-
-        def learn() -> None:
-            try:
-                for segment in unknown:
-                    load_index(context.files, context.cache, segment, interval)
-                    segment.max_timestamp = max(segment.max_timestamp, -1)
-            except (BatchDamaged, OSError) as error:
-                context.threads.post(partial(context.log_error, f"{self!r}: {error}"))
-            context.threads.post(learnt)
-
-        def learnt() -> None:
-            for segment in unknown:
-                context.index_memory.touch(segment)
-
-        context.readers.submit(learn)
+        if not (unknown := self._lacking_timestamps(loaded)):
+            return False
+        job = partial(
+            load_timestamps, context.files, context.cache, unknown, self.config.index_interval_bytes
+        )
+        try:
+            await run_on_worker(context.threads, context.readers, job)
+        except (BatchDamaged, OSError) as error:
+            if not self.deleted and not any(segment.retired for segment in unknown):
+                context.log_error(f"{self!r}: {error}")
+        for segment in unknown:
+            context.index_memory.touch(segment)
         return True

@@ -422,7 +422,7 @@ class _Recovery:
                 elif header.leader_epoch > 0:
                     self._epoch_seen = True
                 stored_bytes = position + len(stored) - segment.end_position
-                segment.note(header.last_offset, stored_bytes, header.max_timestamp, self._plan.interval)
+                segment.note(header.last_offset, stored_bytes, header.trusted_timestamp, self._plan.interval)
                 expected = header.last_offset + 1
         except BatchDamaged as damage:
             return expected, damage

@@ -171,10 +171,9 @@ class ReplicaWriter:
         while True:  # the active segment may change while the note is written
             loaded = self._require_log_end(end)
             size = header.size_bytes + (FRAME_OVERHEAD_BYTES if store.config.encryption_enabled else 0)
-            continues = (
-                segment_roll.append_limits(store, loaded.active, size, header.last_offset, now_ms) is not None
-            )
-            base = loaded.active.base_offset if continues else end
+            last, timestamp = header.last_offset, header.trusted_timestamp
+            room = segment_roll.append_limits(store, loaded.active, size, last, timestamp, now_ms)
+            base = end if room is None else loaded.active.base_offset
             if loaded.notes_saved and base in loaded.notes.reaches:
                 return
             await store.change_notes(loaded, loaded.notes.with_compacted_range(base, base))

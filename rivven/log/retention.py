@@ -5,6 +5,7 @@ The partition's owner calls these functions on the event loop. They also forget 
 The new start is durable before a file is removed, so a crash can bring back files but never records. Nothing
 at or above the high watermark is deleted. A segment's age comes from its largest timestamp. The file's mtime
 is used instead if there is no timestamp, or if it lies in the future and the bucket keeps the records.
+`retention_bound` limits by how much the other records of a segment are older.
 A segment with unfinished jobs of a work queue may get older by `PartitionLog.hold_ms`.
 
 Terms
@@ -17,18 +18,16 @@ Terms
 
 from __future__ import annotations
 
-from collections.abc import Sequence
 from contextlib import suppress
 from functools import partial
 
 from rivven.config.settings import LONG_MAX
 from rivven.core.timestamp_ages import Ages
 from rivven.errors import OffsetOutOfRange, StorageFailed
-from rivven.log.context import LogContext
 from rivven.log.partition_log import PartitionLog
 from rivven.log.producers import ProducerEntry
 from rivven.log.segment import UNKNOWN_TIMESTAMP, Segment
-from rivven.log.segment_index import load_index
+from rivven.log.segment_index import load_timestamps
 from rivven.log.segment_scan import BatchDamaged
 from rivven.log.store import LoadedLog
 from rivven.workers.threads import run_on_worker
@@ -175,7 +174,7 @@ async def _ensure_timestamps(log: PartitionLog, loaded: LoadedLog) -> None:
     if not unknown:
         return
     context, interval = log.context, log.config.index_interval_bytes
-    job = partial(_load_timestamps, context, unknown[:SEGMENTS_PER_PASS], interval)
+    job = partial(load_timestamps, context.files, context.cache, unknown[:SEGMENTS_PER_PASS], interval)
     try:
         await run_on_worker(context.threads, context.readers, job)
     except OSError as error:
@@ -189,12 +188,6 @@ async def _ensure_timestamps(log: PartitionLog, loaded: LoadedLog) -> None:
 
 SEGMENTS_PER_PASS = 64
 """Most segments whose timestamps one pass loads, oldest first. The others wait for the next pass."""
-
-
-def _load_timestamps(context: LogContext, segments: Sequence[Segment], interval: int) -> None:
-    for segment in segments:
-        load_index(context.files, context.cache, segment, interval)
-        segment.max_timestamp = max(segment.max_timestamp, -1)
 
 
 def _new_start(log: PartitionLog, loaded: LoadedLog, expiry_ms: int, bound: int) -> int:

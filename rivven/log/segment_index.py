@@ -17,6 +17,7 @@ Terms
 from __future__ import annotations
 
 from collections import OrderedDict
+from collections.abc import Iterable
 from struct import Struct
 
 from rivven.log import corrected_timestamps
@@ -60,6 +61,13 @@ def load_index(files: Files, cache: FileCache, segment: Segment, interval: int) 
     return index
 
 
+def load_timestamps(files: Files, cache: FileCache, segments: Iterable[Segment], interval: int) -> None:
+    """Loads the first and the largest timestamp of closed segments. Raises BatchDamaged and OSError."""
+    for segment in segments:
+        load_index(files, cache, segment, interval)
+        segment.max_timestamp = max(segment.max_timestamp, -1)
+
+
 def rebuild(cache: FileCache, segment: Segment, interval: int) -> SegmentIndex:
     """Build index and timestamps from the batches. Raises BatchDamaged and OSError."""
     scratch, index = _build(cache, segment, interval)
@@ -83,7 +91,7 @@ def _build(cache: FileCache, segment: Segment, interval: int) -> tuple[Segment, 
                 position, f"the batch with offset {header.base_offset} is outside its segment's offset range"
             )
         size = position + header.size_bytes + segment.overhead - scratch.end_position
-        scratch.note(header.last_offset, size, header.max_timestamp, interval)
+        scratch.note(header.last_offset, size, header.trusted_timestamp, interval)
     scratch.finish_index()
     return scratch, index
 
@@ -126,14 +134,14 @@ def _attach_index(cache: FileCache, segment: Segment, index: SegmentIndex) -> bo
         for at, header in headers_from(cache, segment, position):
             if at == position and relative >= 0 and header.last_offset != segment.base_offset + relative:
                 return False
-            if header.max_timestamp > largest:
-                largest = header.max_timestamp
+            if header.trusted_timestamp > largest:
+                largest = header.trusted_timestamp
                 largest_relative = header.last_offset - segment.base_offset
     except BatchDamaged:
         return False
     if segment.first_timestamp < 0:
         for _, first in headers_from(cache, segment):
-            segment.first_timestamp = first.max_timestamp
+            segment.first_timestamp = first.trusted_timestamp
             break
     segment.max_timestamp = largest
     segment.max_timestamp_offset = segment.base_offset + largest_relative
@@ -147,7 +155,7 @@ def _has_time(cache: FileCache, segment: Segment, index: SegmentIndex, entry: tu
     last_offset = segment.base_offset + relative
     for _, header in headers_from(cache, segment, index.entry_before(relative)[0]):
         if header.last_offset >= last_offset:
-            return header.last_offset == last_offset and header.max_timestamp == timestamp
+            return header.last_offset == last_offset and header.trusted_timestamp == timestamp
     return False
 
 

@@ -1,7 +1,7 @@
 """Decides when a log needs a new segment, begins it, and finishes the full one. `writer` calls it.
 
-A roll is due when the segment is too large or too old, when its index is full, when encryption was switched
-on or off, or when the topic has a newer key.
+A roll is due when the segment is too large or too old, when a batch is too new for it (`retention_bound`),
+when its index is full, when encryption was switched on or off, or when the topic has a newer key.
 
 A segment's `sealed` is its encryption header, its `seal` is the cipher for new batches, and `seals` counts
 the uses of its key. An encrypted log whose key is unavailable refuses appends.
@@ -40,6 +40,7 @@ from rivven.log.files import File
 from rivven.log.framed_file import write_whole
 from rivven.log.index import SegmentIndex
 from rivven.log.producer_snapshots import encode_snapshot, save_snapshot
+from rivven.log.retention_bound import timestamp_limit
 from rivven.log.segment import RELATIVE_OFFSET_MAX, Segment
 from rivven.log.segment_index import index_paths, save_index
 from rivven.log.store import FullSegment, LoadedLog, LogStore
@@ -58,6 +59,7 @@ class SegmentRoom(Struct, frozen=True):
     """The settings that the bounds follow from."""
     position_max: int = 0
     offset_max: int = 0
+    timestamp_max: int = 0
     began_ms: int = 0
     roll_ms: int = 0
     """From this time on, the segment is too old. Before `began_ms`, the clock has gone back."""
@@ -68,7 +70,7 @@ NO_ROOM = SegmentRoom()
 
 
 def append_limits(
-    store: LogStore, segment: Segment, size: int, last_offset: int, now_ms: int
+    store: LogStore, segment: Segment, size: int, last_offset: int, timestamp: int, now_ms: int
 ) -> SegmentRoom | None:
     """Returns the active segment's bounds if a batch can be appended to it without a roll, or else None.
 
@@ -88,8 +90,11 @@ def append_limits(
     began_ms = segment.began_ms(now_ms)
     if now_ms - began_ms >= age_max:
         return None
+    timestamp_max = timestamp_limit(config, segment.first_timestamp, now_ms)
+    if timestamp > timestamp_max:
+        return None
     position_max = min(config.segment_bytes, position + segment.index_bytes_left)
-    room = SegmentRoom(segment, config, position_max, offset_max, began_ms, began_ms + age_max)
+    room = SegmentRoom(segment, config, position_max, offset_max, timestamp_max, began_ms, began_ms + age_max)
     header = segment.sealed
     if header is None or not isinstance(header, SegmentHeader):
         return None if config.encryption_enabled else room

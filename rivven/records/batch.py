@@ -145,6 +145,19 @@ class BatchHeader(NamedTuple):
         return self.base_timestamp if self.attributes & DELETE_HORIZON else None
 
     @property
+    def is_misdated_marker(self) -> bool:
+        """Whether this marker's header has a former delete horizon in place of its time. Up to 0.9.0,
+        compaction wrote that when delete.retention.ms was lowered. The record still has the right time.
+        """
+        horizon = self.delete_horizon_ms
+        return self.is_control and horizon is not None and self.max_timestamp > horizon
+
+    @property
+    def trusted_timestamp(self) -> int:
+        """The timestamp by which this batch dates its segment, or -1 if it has none that can be trusted."""
+        return NO_TIMESTAMP if self.attributes & CONTROL and self.is_misdated_marker else self.max_timestamp
+
+    @property
     def last_sequence(self) -> int:
         """Sequence of the last record, wrapped at 2147483647 to 0; -1 when the batch has no sequence."""
         if self.base_sequence < 0:

@@ -106,6 +106,7 @@ PURE = (
     "rivven.tls.certificate",
     "rivven.core.plugin_lookup",
     "rivven.core.fair_share",
+    "rivven.log.retention_bound",
     "rivven.log.compaction.plan",
     "rivven.log.compaction.backlog",
     "rivven.log.compaction.batch",

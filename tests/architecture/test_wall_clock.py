@@ -73,7 +73,7 @@ JUDGE_BY_THE_DATE = {
     "notice that the machine has slept": "audit.trail cluster.membership.heartbeats",
     "roll, rotate or sweep by a stored date; too early does no harm": """
         cluster.metadata.erasure_rules cluster.metadata.bucket_folders keys.keks log.bulk_append
-        log.partition_log log.segment_roll log.writer remote.manifest_writer""",
+        log.partition_log log.retention_bound log.segment_roll log.writer remote.manifest_writer""",
     "are pure, and get another reading under this name": """
         log.compaction.batch log.compaction.plan machine.timers""",
 }

@@ -42,7 +42,7 @@ from rivven.records.batch import (
 )
 from rivven.records.compression import INFLATE_BYTES_MAX, compress_like
 from rivven.records.record import RecordSpan
-from rivven.records.stored_timestamps import with_true_timestamp
+from rivven.records.stored_timestamps import true_max_timestamp, with_true_timestamp
 
 HORIZON_MS_MAX = 2**62
 """The latest delete horizon (the time from which tombstones may go) that compaction sets. A
@@ -153,12 +153,14 @@ def clean_marker(batch: memoryview, header: BatchHeader, rules: CleaningRules, n
     """Compacts a transaction marker. The delay until its removal starts in the first pass that no longer has
     to keep it (`needed`).
     """
+    unchanged = _with_correct_header(batch, header) if header.is_misdated_marker else _UNCHANGED
     if needed or not header.is_transactional or header.base_offset >= rules.end_offset:
-        return _UNCHANGED
+        return unchanged
     if not rules.sets_horizon(header):
-        return Cleaned(Kept.DROPPED) if rules.horizon_passed(header) else _UNCHANGED
-    # The marker's only record stays, and its batch gets a delete horizon.
-    chosen = Selection(batch_body(batch, 0, header), kept=1, timestamp_delta_max=0)
+        return Cleaned(Kept.DROPPED) if rules.horizon_passed(header) else unchanged
+    # The marker's only record stays, with its time, and its batch gets a delete horizon.
+    timestamp_delta = true_max_timestamp(batch, header) - header.base_timestamp
+    chosen = Selection(batch_body(batch, 0, header), kept=1, timestamp_delta_max=timestamp_delta)
     return Cleaned(Kept.REWRITTEN, _rewrite(batch, header, chosen, rules.new_horizon))
 
 

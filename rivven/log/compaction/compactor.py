@@ -126,10 +126,17 @@ class CleanableLog(Protocol):
     @property
     def deleted(self) -> bool: ...
 
+    @property
+    def log_start_offset(self) -> int: ...
+
     async def wait_to_open(self) -> None:
         """Waits until this log may be opened without holding up the event loop, which opening many logs at
         once would do.
         """
+        ...
+
+    async def load_cleaning_timestamps(self) -> bool:
+        """Loads the timestamps that `cleanable` lacks after a start or a swap. False if it lacks none."""
         ...
 
     def cleanable(self, now_ms: int) -> CleanableView | None:
@@ -277,7 +284,7 @@ class Compactor:
         The caller must have reserved the partition in `claims`. Returns whether a pass ran to its end.
         """
         first_dirty = await self.compacted_end(log)
-        view = None if log in self._uncleanable else self._cleanable_view(log)
+        view = None if log in self._uncleanable else await self._loaded_view(log)
         if view is None:
             return False
         plan = plan_cleaning(view, first_dirty, self._clock.expiry_ms(), forced=True)
@@ -338,6 +345,9 @@ class Compactor:
             self.totals.failures += 1
             _log.error("partition %s will not be compacted until restart: %s", view.directory, error)
         except (OSError, RivvenError) as error:
+            if log.deleted or log.log_start_offset >= plan.segments[0].end_offset:
+                _log.debug("compaction of %s is cancelled, because a segment was deleted", view.directory)
+                return False
             if isinstance(error, JobTooLong) and lane is self._quick:
                 self._slow_topics.add(log.topic_id)
                 _log.info("compaction of %s takes long, and continues in the other worker", view.directory)
@@ -361,7 +371,7 @@ class Compactor:
         async for log in iterate_with_pauses(self._logs()):
             present.add(log)
             await log.wait_to_open()
-            view = None if self._unavailable_until.get(log, now) > now else self._cleanable_view(log)
+            view = None if self._unavailable_until.get(log, now) > now else await self._loaded_view(log)
             if view is None or not view.segments:
                 if (log.topic_id, log.partition) not in self._claims:  # A log has no view during a swap.
                     self.backlog.forget(log)
@@ -408,6 +418,13 @@ class Compactor:
             plan = plan_cleaning(view, first_dirty, expiry_ms, forced=True)
             return plan if plan is not None and (again or plan.end_offset > first_dirty) else None
         return plan_cleaning(view, first_dirty, expiry_ms)
+
+    async def _loaded_view(self, log: CleanableLog) -> CleanableView | None:
+        """Like `_cleanable_view`, but waits for timestamps, without which a log seems to have no work."""
+        view = self._cleanable_view(log)  # This opens the log.
+        if view is None and await log.load_cleaning_timestamps():
+            return self._cleanable_view(log)
+        return view
 
     def _cleanable_view(self, log: CleanableLog) -> CleanableView | None:
         try:
@@ -478,7 +495,8 @@ class Compactor:
         segment_bytes = view.config.segment_bytes
         if _is_sealed(view, sources):
             segment_bytes = min(segment_bytes, SEALED_GROUP_BYTES_MAX)
-        for group in group_segments(plan.segments, segment_bytes, end_offset):
+        expiry_ms = self._clock.expiry_ms()
+        for group in group_segments(plan.segments, segment_bytes, end_offset, view.config, expiry_ms):
             if not await self._clean_group(lane, tag, log, view, group, sources[done : done + len(group)]):
                 return None
             done += len(group)

@@ -13,6 +13,7 @@ from dataclasses import dataclass
 
 from rivven.config.settings import LONG_MAX
 from rivven.config.topic_settings import TopicConfig
+from rivven.log.retention_bound import timestamp_limit
 
 OFFSET_RANGE_MAX = 2**31 - 1
 """Most offsets that a segment can span, because its index stores them relative to the base in 4 bytes."""
@@ -131,27 +132,41 @@ def _is_urgent(dirty: Sequence[ClosedSegment], now_ms: int, lag_ms: int) -> bool
 
 
 def group_segments(
-    segments: Sequence[ClosedSegment], segment_bytes: int, below: int
+    segments: Sequence[ClosedSegment], segment_bytes: int, below: int, config: TopicConfig, now_ms: int
 ) -> list[tuple[ClosedSegment, ...]]:
     """Group the segments that begin before `below`, in offset order. Each group becomes one new segment.
 
-    A group holds at most `segment_bytes` (a larger single segment stays alone) and spans at most 2^31-1
-    offsets.
+    A group holds at most `segment_bytes` (a larger single segment stays alone), spans at most 2^31-1 offsets,
+    and has only records that may expire together.
     """
     groups: list[tuple[ClosedSegment, ...]] = []
     group: list[ClosedSegment] = []
     size = 0
+    oldest: ClosedSegment | None = None  # The group's first segment that is not empty.
     for segment in segments:
         if segment.base_offset >= below:
             break
         if group and (
             size + segment.size_bytes > segment_bytes
             or segment.end_offset - group[0].base_offset > OFFSET_RANGE_MAX
+            or not _may_expire_together(oldest, segment, config, now_ms)
         ):
             groups.append(tuple(group))
-            group, size = [], 0
+            group, size, oldest = [], 0, None
         group.append(segment)
         size += segment.size_bytes
+        if oldest is None and segment.size_bytes:
+            oldest = segment
     if group:
         groups.append(tuple(group))
     return groups
+
+
+def _may_expire_together(
+    oldest: ClosedSegment | None, later: ClosedSegment, config: TopicConfig, now_ms: int
+) -> bool:
+    if oldest is None or not later.size_bytes or not config.expires_by_time:
+        return True
+    if oldest.max_timestamp < 0 or later.max_timestamp < 0:
+        return False  # A segment without timestamps is dated by its own file.
+    return later.max_timestamp <= timestamp_limit(config, oldest.first_timestamp, now_ms)

@@ -233,7 +233,7 @@ class Partition:
         )
         mapped = compaction.map_keys(self.sources(plan.segments), first_dirty, plan.end_offset)
         tag = f"{self.random.getrandbits(32):x}"
-        for group in group_segments(plan.segments, CONFIG.segment_bytes, mapped.end_offset):
+        for group in group_segments(plan.segments, CONFIG.segment_bytes, mapped.end_offset, CONFIG, 0):
             base, end = group[0].base_offset, group[-1].end_offset
             target = self._target(group, swap.cleaned_path(DIRECTORY, base, tag))
             done = None

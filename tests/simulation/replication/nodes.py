@@ -410,6 +410,7 @@ class World:
         await log.context.epoch_saver.flush()
         await log.context.checkpoints.save(log)
         aborted = await log.aborted_entries(0, log.log_end_offset) if log.transactions else b""
+        await log.load_cleaning_timestamps()
         if (view := log.cleanable(now)) is None:
             return
         base, end, sealed = (

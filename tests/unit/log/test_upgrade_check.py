@@ -164,7 +164,7 @@ def test_min_compaction_lag_protects_young_records_after_a_restart() -> None:
         made.commit(batch_of(b"v"))
         made.threads.advance(10)  # a checkpoint: only what is below a saved recovery point can be cleaned
         assert made.log.cleanable(NOW) is None, "not before their times are known"
-        made.settle()
+        assert made.run(made.log.load_cleaning_timestamps())
         view = made.log.cleanable(NOW)
         assert view is not None
         assert {segment.max_timestamp for segment in view.segments} == {NOW}

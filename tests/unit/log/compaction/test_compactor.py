@@ -34,29 +34,14 @@ from rivven.testing.segment_keys import StaticSegmentKeys
 from rivven.types import PartitionById
 from rivven.workers.jobs import JobTooLong, WorkerLost
 from rivven.workers.pool import WorkerPool
-from rivven.workers.registry import find_job
 from tests.shipped.dense_batches import many_headers
 from tests.unit.clock import ManualClock
 from tests.unit.internals import clean_dirtiest
+from tests.unit.log.compaction.inline_workers import InlineWorkers
 from tests.unit.waiting import until
 
 ENCRYPTED = TopicConfig(cleanup_policy=frozenset({"compact"}), segment_bytes=1 << 20, encryption_enabled=True)
 CONFIG = TopicConfig(cleanup_policy=frozenset({"compact"}), segment_bytes=1 << 20)
-
-
-class InlineWorkers:
-    """Jobs run here; `fail_with` makes the next clean job fail."""
-
-    def __init__(self) -> None:
-        self.names: list[str] = []
-        self.fail_with: Exception | None = None
-
-    async def run(self, name: str, *args: Any) -> Any:
-        self.names.append(name)
-        if name == "compaction_clean" and self.fail_with is not None:
-            error, self.fail_with = self.fail_with, None
-            raise error
-        return find_job(name)(*args)
 
 
 class SegmentsOnDisk:
@@ -66,6 +51,7 @@ class SegmentsOnDisk:
         self.topic_id = UUID(int=number)
         self.partition = 0
         self.deleted = False
+        self.log_start_offset = 0
         self.config = config
         self.directory = root / f"{number}"
         self.directory.mkdir()
@@ -93,6 +79,9 @@ class SegmentsOnDisk:
 
     async def wait_to_open(self) -> None:
         """This log is always open."""
+
+    async def load_cleaning_timestamps(self) -> bool:
+        return False
 
     def cleanable(self, now_ms: int) -> CleanableView | None:
         paths = sorted(self.directory.glob("*.log"))
@@ -361,6 +350,27 @@ async def test_compactor_retries_failures_other_than_damage_after_a_pause(
     clock.ms += 1
     assert await clean_dirtiest(task)
     assert log.values() == {b"a": b"1"}
+
+
+async def test_pass_whose_segment_retention_has_removed_is_cancelled_and_no_failure(
+    tmp_path: Path, caplog: pytest.LogCaptureFixture
+) -> None:
+    log = SegmentsOnDisk(tmp_path, 1)
+    log.write(b"a", b"a")
+    log.write(b"b", b"b")
+
+    class Overtaken(InlineWorkers):
+        async def run(self, name: str, *args: Any) -> Any:
+            if name == "compaction_clean" and not log.log_start_offset:
+                (log.directory / f"{0:020d}.log").unlink()
+                log.log_start_offset = 2
+            return await super().run(name, *args)
+
+    task = compactor(log, workers=Overtaken())
+    assert not await clean_dirtiest(task)
+    assert (task.totals.failures, caplog.messages) == (0, [])
+    assert await clean_dirtiest(task), "the partition is not paused"
+    assert log.values() == {b"b": b"3"}
 
 
 async def test_compactor_continues_with_other_logs_when_one_cannot_be_inspected(tmp_path: Path) -> None:

@@ -22,6 +22,7 @@ from rivven.types import PartitionById
 from rivven.workers.pool import WorkerPool
 from rivven.workers.threads import LoopThreads
 from tests.unit.internals import clean_dirtiest
+from tests.unit.log.compaction.inline_workers import InlineWorkers
 from tests.unit.log.encryption.reencryption_keys import ReencryptionTestKeys
 from tests.unit.log.harness import only_replica
 from tests.unit.waiting import until
@@ -102,6 +103,24 @@ def state_of(records: list[Record]) -> dict[bytes | None, bytes | None]:
     offsets = [record.offset for record in records]
     assert offsets == sorted(set(offsets))
     return {record.key: record.value for record in records}
+
+
+async def test_wait_of_a_topic_with_a_compaction_lag_is_counted_across_passes(private_path: Path) -> None:
+    keys, config = StaticSegmentKeys(), replace(CONFIG, max_compaction_lag_ms=60_000, segment_bytes=1)
+    directory = opened(private_path / "data", keys)
+    log = only_replica(await directory.open_partition(TOPIC, 0, config))
+    for step in range(6):
+        records = [Record(number, 1000, b"%d-%d" % (step, number // 2), b"v", []) for number in range(40)]
+        batch = build_batch(records)
+        log.writer.append(memoryview(batch), parse_header(batch), 1000)
+    await log.close_segments(log.log_end_offset)
+    compactor = compactor_of(directory, InlineWorkers(), keys)
+    compactor.dedupe_buffer_bytes = 1 << 10  # A pass maps the keys of one or two segments.
+    assert await clean_dirtiest(compactor)
+    waits = compactor.backlog.waits(0)
+    assert await clean_dirtiest(compactor), "the next pass needs no pause"
+    assert compactor.backlog.waits(0) == waits != []
+    await directory.close()
 
 
 @pytest.mark.medium

@@ -95,25 +95,58 @@ def test_max_compaction_lag_makes_a_log_with_a_low_dirty_ratio_due() -> None:
     assert not dirty_anyway.urgent
 
 
+ONLY_COMPACTED = TopicConfig(cleanup_policy=frozenset({"compact"}))
+
+
 def bases(groups: list[tuple[ClosedSegment, ...]]) -> list[list[int]]:
     return [[s.base_offset for s in group] for group in groups]
 
 
 def test_compaction_merges_neighbouring_segments_up_to_segment_bytes() -> None:
     segments = [segment(i * 10, i * 10 + 10, size) for i, size in enumerate([40, 40, 20, 300, 50, 51, 0, 1])]
-    assert bases(group_segments(segments, 100, 80)) == [[0, 10, 20], [30], [40], [50, 60, 70]]
-    assert bases(group_segments(segments, 1, 80)) == [[0], [10], [20], [30], [40], [50], [60, 70]]
-    assert group_segments([], 100, 80) == []
+    assert bases(group_segments(segments, 100, 80, ONLY_COMPACTED, 0)) == [
+        [0, 10, 20],
+        [30],
+        [40],
+        [50, 60, 70],
+    ]
+    assert bases(group_segments(segments, 1, 80, ONLY_COMPACTED, 0)) == [
+        [0],
+        [10],
+        [20],
+        [30],
+        [40],
+        [50],
+        [60, 70],
+    ]
+    assert group_segments([], 100, 80, ONLY_COMPACTED, 0) == []
+
+
+def test_compaction_merges_only_segments_that_may_expire_together() -> None:
+    expiring = TopicConfig(cleanup_policy=frozenset({"compact", "delete"}), retention_ms=NOW, segment_ms=100)
+    segments = [
+        segment(0, 10, size=0),
+        segment(10, 20, first=1000, newest=1050),
+        segment(20, 30, first=1050, newest=1100),
+        segment(30, 40, size=0),
+        segment(40, 50, first=1100, newest=1101),
+        segment(50, 60, first=5, newest=5),
+        segment(60, 70),
+        segment(70, 80, first=1102, newest=1102),
+    ]
+    assert bases(group_segments(segments, 9999, 80, expiring, NOW)) == [[0, 10, 20, 30], [40, 50], [60], [70]]
+    for keeping in ONLY_COMPACTED, TopicConfig(cleanup_policy=expiring.cleanup_policy, retention_ms=-1):
+        assert len(group_segments(segments, 9999, 80, keeping, NOW)) == 1
 
 
 def test_compaction_rewrites_only_segments_that_begin_below_the_end_of_the_scanned_keys() -> None:
-    assert bases(group_segments(FOUR, 1000, 11)) == [[0, 10]]
-    assert bases(group_segments(FOUR, 1000, 10)) == [[0]]
+    assert bases(group_segments(FOUR, 1000, 11, ONLY_COMPACTED, 0)) == [[0, 10]]
+    assert bases(group_segments(FOUR, 1000, 10, ONLY_COMPACTED, 0)) == [[0]]
 
 
 def test_compaction_never_merges_segments_that_span_more_offsets_than_an_index_holds() -> None:
     wide = [segment(0, 10), segment(10, OFFSET_RANGE_MAX), segment(OFFSET_RANGE_MAX, OFFSET_RANGE_MAX + 5)]
-    assert bases(group_segments(wide, 1000, 2**62)) == [[0, 10], [OFFSET_RANGE_MAX]]
+    assert bases(group_segments(wide, 1000, 2**62, ONLY_COMPACTED, 0)) == [[0, 10], [OFFSET_RANGE_MAX]]
 
 
 def test_early_segment_roll_for_compaction_waits_until_the_active_segment_is_large_enough() -> None:

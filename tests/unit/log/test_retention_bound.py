@@ -1,0 +1,76 @@
+"""No record stays more than segment.ms beyond retention.ms, and no timestamps give each batch a segment."""
+
+import random
+from dataclasses import replace
+
+import pytest
+
+from rivven.config.topic_settings import TopicConfig
+from rivven.log.retention import delete_expired
+from rivven.log.retention_bound import CLOCK_AHEAD_MS
+from rivven.records.batch import parse_header, patch_offset_and_epoch
+from tests.unit.log.harness import NOW, batch_of, broker
+
+RETENTION, SEGMENT = 1_000_000, 1_000
+CONFIG = TopicConfig(retention_ms=RETENTION, segment_ms=SEGMENT)
+
+
+def produce(made, timestamp):
+    made.commit(batch_of(b"v", timestamp=timestamp))
+
+
+def copy(made, timestamp):
+    """As a follower, a bridge and a restore do, here after a gap that compaction has left."""
+    batch, end = batch_of(b"v", timestamp=timestamp), made.log.log_end_offset
+    patch_offset_and_epoch(batch, end + 1, 0)
+    made.run(made.log.replica_writer.append_replica(batch, end, made.clock.ms))
+    made.settle()
+
+
+def timestamps_left(made):
+    made.run(delete_expired(made.log, made.clock.ms))
+    return [parse_header(batch).max_timestamp for batch in made.read_all()]
+
+
+@pytest.mark.parametrize("restarts", [False, True])
+@pytest.mark.parametrize("append", [produce, copy])
+def test_old_record_expires_although_new_ones_follow_it_at_once(append, restarts):
+    old = NOW - RETENTION + 10
+    with broker(config=CONFIG) as first:
+        for timestamp in old, old + SEGMENT, old + SEGMENT + 1, NOW:
+            append(first, timestamp)
+        assert len(timestamps_left(first)) == 4
+        files = first.stop(clean=not restarts)
+    with broker(files, CONFIG) as made:
+        made.clock.ms = old + RETENTION + SEGMENT + 1
+        assert timestamps_left(made) == [old + SEGMENT + 1, NOW]
+
+
+@pytest.mark.parametrize("append", [produce, copy])
+def test_record_that_arrives_expired_waits_for_no_other(append):
+    with broker(config=CONFIG) as made:
+        append(made, NOW - RETENTION - SEGMENT)
+        append(made, NOW - RETENTION + 2)
+        made.clock.ms += 1
+        assert timestamps_left(made) == [NOW - RETENTION + 2]
+
+
+@pytest.mark.parametrize("append", [produce, copy])
+@pytest.mark.parametrize(
+    ("timestamp_of", "config", "segments_max"),
+    [
+        pytest.param(lambda _: NOW - RETENTION // 2, CONFIG, 1, id="old"),
+        pytest.param(lambda number: number * 10 * SEGMENT, CONFIG, 1, id="an expired history"),
+        pytest.param(lambda number: number * 10 * SEGMENT, replace(CONFIG, retention_ms=-1), 1, id="kept"),
+        pytest.param(lambda number: NOW - number * 10 * SEGMENT, CONFIG, 1, id="backwards"),
+        pytest.param(lambda number: NOW if number % 2 else 5, CONFIG, 2, id="back and forth"),
+        pytest.param(lambda number: NOW if number % 2 else -1, CONFIG, 2, id="sometimes none"),
+        pytest.param(lambda number: NOW + number * CLOCK_AHEAD_MS, CONFIG, 3, id="running away"),
+        pytest.param(lambda number: NOW - random.Random(number).randrange(RETENTION), CONFIG, 8, id="random"),
+    ],
+)
+def test_old_or_jumping_timestamps_begin_few_segments(append, timestamp_of, config, segments_max):
+    with broker(config=config) as made:
+        for number in range(30):
+            append(made, timestamp_of(number))
+        assert len(made.log.usable().segments) <= segments_max
