@@ -1,11 +1,10 @@
 """Keeps a supervisor's restarts from repeating a refused login until the key provider locks the account.
 
 `rivven_keys.logins` remembers a refusal only within one process. So a start that fails also marks the refused
-credential in the key store, and later starts fail without sending it. A PIN has its own mark: see `pkcs11`.
+credential in the key store, and later starts fail without sending it. The mark expires, because the cause may
+be a proxy, a policy or a disabled key, which can end without any change on this node.
 
-A secret id's mark does not expire, because nodes that each retry after a pause would together still lock
-their role. The mark of a provider from a package does: its refusal may be a disabled key or a policy, and
-its credential may be outside its options, so the cause can end without any change on this node.
+A PIN has its own mark, which stays, because a token never forgets a wrong PIN: see `pkcs11`.
 
 All functions block, and need settings whose `key_directory` is set.
 """
@@ -32,18 +31,17 @@ _log = logging.getLogger("rivven.keys")
 
 
 def require_untried_login(settings: EncryptionConfig, now_ms: int) -> None:
-    """Raises StartFailed if an earlier start was refused with a credential that is still configured."""
+    """Raises StartFailed if a recent start was refused with a credential that is still configured."""
     try:
         marks = _marks_file(settings).read_text(errors="replace").split()
         age_seconds = now_ms / 1000 - _marks_file(settings).stat().st_mtime
     except OSError:  # Opening the key store says why it cannot be read.
         return
-    held = [login for login in lockable_logins(settings) if _mark_of(login) in marks]
     if abs(age_seconds) >= PAUSE_SECONDS:  # The clock may have been set back.
-        held = _without_expiry(settings, held)
-    if held:
+        return
+    if any(_mark_of(login) in marks for login in lockable_logins(settings)):
         reason = f"the key provider {settings.key_source}: the login was refused at an earlier start"
-        raise StartFailed(reason, _hint(settings, held), ExitCode.KEYS)
+        raise StartFailed(reason, _hint(settings), ExitCode.KEYS)
 
 
 def mark_refused_logins(settings: EncryptionConfig, provider: ObservedProvider, failure: StartFailed) -> None:
@@ -71,7 +69,7 @@ def _write_marks(settings: EncryptionConfig, failure: StartFailed) -> None:
     except OSError as error:
         _log.error("the refused login cannot be recorded, so restarts may lock the account: %s", error)
     else:
-        failure.hint = _hint(settings, held)
+        failure.hint = _hint(settings)
 
 
 def clear_refused_logins(settings: EncryptionConfig) -> None:
@@ -79,16 +77,10 @@ def clear_refused_logins(settings: EncryptionConfig) -> None:
         _marks_file(settings).unlink()
 
 
-def _without_expiry(settings: EncryptionConfig, logins: list[Login]) -> list[Login]:
-    installed = installed_login(settings)
-    return [login for login in logins if login != installed]
-
-
-def _hint(settings: EncryptionConfig, held: list[Login]) -> str:
-    when = "again" if _without_expiry(settings, held) else f"for {PAUSE_SECONDS / 60:g} minutes"
+def _hint(settings: EncryptionConfig) -> str:
     return (
-        f"no start sends this credential {when}, because that could lock the account: replace it, or remove"
-        f" {_marks_file(settings)} to have it tried once more"
+        f"no start sends this credential for {PAUSE_SECONDS / 60:g} minutes after its refusal, because that"
+        f" could lock the account: wait, replace it, or remove {_marks_file(settings)} to have it tried now"
     )
 
 

@@ -87,6 +87,14 @@ def test_systemd_unit_does_not_restart_after_fatal_exit_codes():
     )
 
 
+def test_systemd_unit_restarts_too_slowly_to_reach_the_start_limit():
+    """By default, systemd gives up at the sixth start in ten seconds. A refused login fails many more."""
+    unit = (ROOT / "deploy/rivven.service").read_text()
+    [seconds] = values(unit, "RestartSec")
+    assert 5 * float(seconds) >= 10
+    assert "StartLimit" not in unit
+
+
 def test_systemd_service_may_write_to_the_documented_key_store():
     [state] = values((ROOT / "deploy/rivven.service").read_text(), "StateDirectory")
     [store] = re.findall(r"key_directory: /var/lib/(\S+)", (ROOT / "config/production.yaml").read_text())

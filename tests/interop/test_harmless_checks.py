@@ -2,10 +2,12 @@
 
 import itertools
 import json
+import os
 
 import pytest
 
 from rivven_cli.exits import Exit
+from rivven_keys.logins import PAUSE_SECONDS
 from tests.conformance.key_sites import KeySite, at_keyring, running_openbao, storage
 from tests.shipped.cluster import ShippedCluster
 from tests.shipped.registry import user_with
@@ -95,6 +97,25 @@ def test_restarts_with_an_ended_secret_id_do_not_lock_the_role(bao, tmp_path):
         site.broker.start()
         site.assert_all_records_are_there()
         assert not marks.exists()
+
+
+def test_restart_after_the_pause_sends_a_refused_secret_id_again(bao, tmp_path):
+    role = Role(bao, tmp_path, "paused")
+    with KeySite(tmp_path, role.provider("paused")) as site:
+        site.create("orders")
+        site.broker.stop()
+        role.end()
+        fail_to_start(site.broker, 1)
+        [marks] = tmp_path.rglob("login-refused")
+        refused_at = marks.stat().st_mtime
+        role.roles.create_custom_secret_id(
+            role.name, role.file.read_text()
+        )  # The cause ends at the provider.
+        fail_to_start(site.broker, 1)
+        assert marks.stat().st_mtime == refused_at, "restarts must not prolong the pause"
+        os.utime(marks, (refused_at - PAUSE_SECONDS,) * 2)
+        site.broker.start()
+        site.assert_all_records_are_there()
 
 
 def test_withdrawn_key_of_a_tenant_blocks_only_the_restart_that_loses_it(bao, tmp_path):

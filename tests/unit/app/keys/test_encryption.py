@@ -28,7 +28,7 @@ from rivven.keys.secrets import AUDIT_SIGNING, TOKEN_HASH
 from rivven.machine.state_machine import JournalRecord
 from rivven.telemetry import Metrics
 from rivven.workers.pool import WorkerPool
-from rivven_keys.logins import PAUSE_SECONDS
+from rivven_keys.logins import LOGINS, PAUSE_SECONDS
 from rivven_keys.provider import KeyRefused, ProviderUnavailable, WrappedKey
 from tests.shipped.transit import ROLE, TransitServer
 
@@ -473,11 +473,14 @@ async def test_outage_while_a_provider_is_created_does_not_delay_the_next_start(
 
 
 @pytest.mark.medium
-async def test_refused_secret_id_stays_marked_after_the_pause(home, monkeypatch):
+async def test_refused_secret_id_is_sent_once_after_each_pause(home, monkeypatch):
     monkeypatch.setenv("TEST_SECRET_ID", "an expired secret id")
     auth = {"method": "approle", "role_id": ROLE[0], "secret_id": "env:TEST_SECRET_ID"}
     with TransitServer() as server:
         await home.refused(key_source="vault", vault={"address": server.url, "auth": auth})
-        let_the_pause_pass(home)
-        assert "earlier start" in (await home.refused()).reason
-        assert len(server.asked("/login")) == 1
+        for logins in (1, 2):
+            monkeypatch.setattr(LOGINS, "_results", {})  # Each start is a new process.
+            assert "earlier start" in (await home.refused()).reason
+            assert len(server.asked("/login")) == logins
+            let_the_pause_pass(home)
+            assert "earlier start" not in (await home.refused()).reason
