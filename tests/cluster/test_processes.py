@@ -1,5 +1,6 @@
 """`rivven server --processes N`, with librdkafka as the client."""
 
+import fcntl
 import json
 import os
 import random
@@ -138,6 +139,50 @@ def test_server_processes_act_as_one_service_and_crash_independently(tmp_path, m
             os.kill(machine.pids()[1001], signal.SIGSTOP)
             assert machine.get("/readyz")[0] == machine.get("/livez")[0] == 503
             machine.kill()
+
+
+@pytest.mark.slow
+def test_processes_wait_for_the_locks_of_their_predecessors_and_can_be_stopped_meanwhile(tmp_path):
+    machine = Machine(broker := ShippedBroker(tmp_path))
+
+    def waits_for(directory):
+        return broker.logged().count(f"{directory} is in use by another process; waiting")
+
+    with machine.with_count(2), ExitStack() as files:
+        machine.create()
+        machine.write()
+        machine.kill()
+        directories = [broker.data, broker.data / "processes/1001"]
+        locks = [files.enter_context((directory / "lock").open()) for directory in directories]
+        for lock in locks:
+            fcntl.flock(lock, fcntl.LOCK_EX)
+        broker.spawn()
+        broker.until(lambda: waits_for(broker.data))
+        assert broker.stop() == 0
+        earlier = [waits_for(directory) for directory in directories]
+        broker.spawn()
+        for directory, lock, lines in zip(directories, locks, earlier, strict=True):
+            broker.until(lambda directory=directory, lines=lines: waits_for(directory) > lines)
+            lock.close()
+        broker.wait_until_ready()
+        machine.check()
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(("count", "had_several"), [(1, False), (1, True), (2, False)])
+def test_second_broker_with_several_processes_is_refused_and_does_not_wait(tmp_path, count, had_several):
+    first = Machine(ShippedBroker(tmp_path))
+    (tmp_path / "second").mkdir()
+    second = Machine(ShippedBroker(tmp_path / "second"))
+    if had_several:
+        first.broker.init()
+        (first.broker.data / "processes").mkdir()
+    with first.with_count(count):
+        for _ in range(2):  # The first attempt must leave nothing that misleads the next.
+            said = second.refusal(
+                ExitCode.DATA_DIRECTORY, "--processes", "2", "--data-dir", first.broker.data
+            )
+            assert "is in use by another process" in said
 
 
 @pytest.mark.medium

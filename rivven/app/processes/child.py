@@ -33,6 +33,8 @@ from rivven.config.models import Config
 from rivven.core.start_failures import ExitCode, StartFailed
 from rivven.errors import RivvenError
 from rivven.http.metrics_exposition import Exposition
+from rivven.log.files import OsFiles
+from rivven.log.identity import LOCK_NAME
 from rivven.peers.credentials import read_section
 from rivven.telemetry import configure_logging
 
@@ -57,6 +59,7 @@ class SupervisedBroker(Broker):
     async def start(self) -> None:
         reader, self._writer = await asyncio.open_connection(sock=self._link)
         self.services.tasks.spawn(self._answer_supervisor(reader), "questions of the supervisor")
+        await _wait_for_lock(self.services.config.data_dir)
         await super().start()
         if self.role.beside is None and await self._remove_drained_nodes():
             self.services.tasks.spawn(self._await_surplus_nodes(), "remove surplus processes")
@@ -124,6 +127,18 @@ class SupervisedBroker(Broker):
                     _log.info("node %d runs until it has %s", node_id, work)
             polls += 1
             await asyncio.sleep(POLL_SECONDS)
+
+
+async def _wait_for_lock(data_dir: Path) -> None:
+    """Waits until the directory's lock is free. A killed process keeps it until its last fsync has ended."""
+    path, polls = data_dir / LOCK_NAME, 0
+    with suppress(OSError):  # The start says why the directory cannot be used, or creates it.
+        while (lock := OsFiles().lock(str(path))) is None:
+            if polls % POLLS_PER_LINE == 0:
+                _log.warning("data directory %s is in use by another process; waiting for it", data_dir)
+            polls += 1
+            await asyncio.sleep(POLL_SECONDS)
+        lock.release()
 
 
 def _with_current_secrets(config: Config, path: Path | None, role: ProcessRole) -> Config:

@@ -2,6 +2,9 @@
 
 The first process starts first, and says which others the metadata knows. Those run too, even if fewer are
 wanted, until the first has removed them. So the supervisor stores nothing, and may be killed at any moment.
+
+Once a data directory has the folder `processes`, every broker that runs on it holds that folder's lock. So a
+supervised process can wait for its own lock: the holder is a killed process or a tool, never a broker.
 """
 
 from __future__ import annotations
@@ -33,7 +36,7 @@ from rivven.config.models import Config
 from rivven.config.processes import PROCESSES_NAME
 from rivven.core.start_failures import FINAL_CODES, ExitCode, StartFailed, address_failure
 from rivven.core.tasks import Tasks, wait_for_event
-from rivven.log.files import OsFiles
+from rivven.log.files import Lock, OsFiles
 from rivven.log.identity import DirectoryRefused, lock_directory
 from rivven.server.listener import bind_sockets
 from rivven_keys.key_file import make_directory
@@ -77,7 +80,22 @@ def _run_only_process(
         broker.role = ProcessRole(alone=config.cluster is None)
         return broker
 
-    return serve.run_broker(own, make, lambda _, facts: serve.announce_ready(facts, ready_file), changes)
+    lock = _lock_machine(config.data_dir)
+    try:
+        return serve.run_broker(own, make, lambda _, facts: serve.announce_ready(facts, ready_file), changes)
+    finally:
+        lock.release()
+
+
+def _lock_machine(data_dir: Path) -> Lock:
+    """Takes the lock of the folder `processes`. Raises StartFailed if another broker runs."""
+    folder = data_dir / PROCESSES_NAME
+    try:
+        if not os.path.lexists(folder):  # A broker that has started without it holds only the other lock.
+            lock_directory(OsFiles(), str(data_dir)).release()
+        return lock_directory(OsFiles(), str(folder))
+    except DirectoryRefused as error:
+        raise StartFailed(error.message, error.hint, ExitCode.DATA_DIRECTORY) from None
 
 
 class ProcessSupervisor:
@@ -121,10 +139,7 @@ class ProcessSupervisor:
             require_bootstrap_user(
                 config, self._config_path, has_user=False
             )  # Before the lock leaves its file.
-        try:
-            lock = lock_directory(OsFiles(), str(self._config.data_dir / PROCESSES_NAME))
-        except DirectoryRefused as error:
-            raise StartFailed(error.message, error.hint, ExitCode.DATA_DIRECTORY) from None
+        lock = _lock_machine(config.data_dir)
         if self._config.cluster is None:
             per_process_config.use_new_secret()
         self._launch(self._wanted[0])
