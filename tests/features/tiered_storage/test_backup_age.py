@@ -40,7 +40,7 @@ from rivven.remote.bucket import Conflict
 
 stop = BackupWriter.stop
 
-async def stop_with_a_conflict(writer, seconds):
+async def stop_with_a_conflict(writer, *arguments):
     put_if = writer._store.put_if
 
     async def conflict(key, content, etag):
@@ -55,7 +55,7 @@ async def stop_with_a_conflict(writer, seconds):
 
     writer._store.put_if = conflict
     writer.upload_all_again()
-    await stop(writer, seconds)
+    await stop(writer, *arguments)
 
 BackupWriter.stop = stop_with_a_conflict
 """

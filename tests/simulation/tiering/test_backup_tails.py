@@ -12,7 +12,7 @@ from rivven.cluster.metadata.commands import DeleteTopic
 from rivven.cluster.tiering.remote_log_view import RemotePart
 from rivven.errors import RivvenError
 from rivven.features.tiered_storage.backup.former_bucket_folders import FormerFolders
-from rivven.features.tiered_storage.backup.leaderless_partitions import read_uploaded_ends
+from rivven.features.tiered_storage.backup.leaderless_partitions import UploadedEnds
 from rivven.remote.bucket import NoVerdict
 from rivven.remote.manifest import encode_head
 from tests.simulation.tiering.uploads import TIERED, objects_in, uploaded
@@ -118,7 +118,7 @@ def test_stopping_follower_trusts_only_a_manifest_of_its_own_records(monkeypatch
     async def scenario(world):
         follower = await follower_without_a_leader(world, monkeypatch)
         dict.__setitem__(world.objects, world.folder() + "head", encode_head(HEADS[kind](world.head())))
-        await read_uploaded_ends(follower.replicas, follower.store, follower.tiering)
+        await UploadedEnds(follower.replicas, follower.store, follower.tiering).read()
         assert world.copy(3).remote.end_at_stop == (1 if kind == "own records" else None)
         assert not follower.store.faults.open
 
@@ -130,7 +130,7 @@ def test_stopping_follower_reads_the_manifest_although_it_has_just_left_the_isr(
     async def scenario(world):
         follower = await follower_without_a_leader(world, monkeypatch, min_insync_replicas=1)
         assert 3 not in world.row().synced
-        await read_uploaded_ends(follower.replicas, follower.store, follower.tiering)
+        await UploadedEnds(follower.replicas, follower.store, follower.tiering).read()
         assert world.copy(3).remote.end_at_stop == 1
 
     TieredWorld(size=3, backup=True).run(scenario)
@@ -153,7 +153,7 @@ def test_stopping_follower_ignores_a_manifest_whose_piece_its_leader_has_found_m
         await asyncio.sleep(3)
         follower = await stop_follower_and_leader(world)
         assert part.end == 0
-        await read_uploaded_ends(follower.replicas, follower.store, follower.tiering)
+        await UploadedEnds(follower.replicas, follower.store, follower.tiering).read()
         assert (world.head().end, part.end_at_stop) == (1, None)
 
     TieredWorld(size=3, backup=True).run(scenario)
@@ -175,7 +175,7 @@ def test_topic_that_is_deleted_while_a_stopping_follower_reads_its_manifest_rais
             return got._replace(data=b"unreadable without the topic's keys")
 
         world.bucket.get = get_during_a_deletion
-        await read_uploaded_ends(follower.replicas, follower.store, follower.tiering)
+        await UploadedEnds(follower.replicas, follower.store, follower.tiering).read()
         assert world.bucket.get is get and not follower.store.faults.open
 
     TieredWorld(size=3, backup=True).run(scenario)

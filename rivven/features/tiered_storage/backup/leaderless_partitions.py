@@ -4,6 +4,9 @@ A node that stops must report what the backup lacks of each partition that has n
 dates the backup by these partitions, even if the node has just left their ISR. A follower hears of uploads
 only in its fetches, and when nodes stop together it misses the last ones. So it reads the manifests. Whatever
 it cannot read, or cannot match with its own log, counts as not uploaded.
+
+The node also answers for a partition that it has led during its stop. If that was only for a moment, it has
+not taken the manifest over, and knows no more than a follower.
 """
 
 from __future__ import annotations
@@ -27,36 +30,53 @@ from rivven.remote.upload_source import batch_fingerprint
 READS_AT_ONCE: Final = 16
 
 
-async def read_uploaded_ends(replicas: Replicas, store: RemoteStore, tiering: Tiering) -> None:
-    """Sets `RemotePart.end_at_stop` of the leaderless partitions. The caller sets a timeout."""
+class UploadedEnds:
+    """Sets `RemotePart.end_at_stop` of the partitions for which a stopping node answers."""
 
-    async def read_each(partitions: Iterator[Partition]) -> None:
+    def __init__(self, replicas: Replicas, store: RemoteStore, tiering: Tiering) -> None:
+        self._replicas = replicas
+        self._store = store
+        self._tiering = tiering
+        self._read_epochs: dict[Partition, int] = {}
+        """By partition: the leader epoch in which its manifest was read."""
+
+    async def read(self) -> None:
+        """Returns once no manifest is left to read, whichever leaders go meanwhile. The caller sets a
+        timeout, and must use the result before its next await.
+        """
+        while self._store.writable and (unread := list(filter(self._is_unread, self._replicas.with_remote))):
+            shared = iter(unread)
+            await asyncio.gather(*(self._read_each(shared) for _ in range(READS_AT_ONCE)))
+
+    async def _read_each(self, partitions: Iterator[Partition]) -> None:
         for partition in partitions:
-            part = partition.remote
-            if part is None or partition in tiering.led or not _is_in_doubt(partition, part):
+            part, epoch = partition.remote, partition.leader_epoch
+            if part is None or not self._is_unread(partition):
                 continue
-            manifest = _FollowersManifest(store, replicas, partition, part, tiering.keys_of(partition))
+            keys = self._tiering.keys_of(partition)
+            manifest = _FollowersManifest(self._store, self._replicas, partition, part, keys)
             with suppress(RivvenError):
                 await manifest.load()
                 if await manifest.has_local_records() and manifest.end > _known_end(part):
                     part.end_at_stop = manifest.end
+            self._read_epochs[partition] = epoch
 
-    if store.writable:
-        shared = iter(list(replicas.with_remote))
-        await asyncio.gather(*(read_each(shared) for _ in range(READS_AT_ONCE)))
+    def _is_unread(self, partition: Partition) -> bool:
+        part, row, led = partition.remote, partition.row, self._tiering.led.get(partition)
+        if part is None or row is None or self._read_epochs.get(partition) == partition.leader_epoch:
+            return False
+        if led is not None and led.remote.taken:
+            return False  # This node writes the manifest.
+        has_led = led is not None or part.end_at_stop is not None
+        if row.leader >= 0 and not has_led:
+            return False
+        if part.end < part.highest_end:
+            return False  # A leader lowers the end for a lost object, which the manifest still lists.
+        return _known_end(part) < partition.log_end_offset
 
 
 def _known_end(part: RemotePart) -> int:
     return max(part.start, part.end, part.end_at_stop or 0)
-
-
-def _is_in_doubt(partition: Partition, part: RemotePart) -> bool:
-    row = partition.row
-    if row is None or row.leader >= 0:
-        return False
-    if part.end < part.highest_end:
-        return False  # A leader lowers the end when it finds an object lost, which the manifest still lists.
-    return _known_end(part) < partition.log_end_offset
 
 
 class _FollowersManifest(Archive):

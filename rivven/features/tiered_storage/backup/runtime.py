@@ -11,7 +11,7 @@ from uuid import UUID
 from rivven.app.services import Services, Stage
 from rivven.cluster.metadata.bucket_key_holders import RemoteKeys, SavedKek
 from rivven.features.tiered_storage.backup.envelopes import seal_envelopes
-from rivven.features.tiered_storage.backup.leaderless_partitions import read_uploaded_ends
+from rivven.features.tiered_storage.backup.leaderless_partitions import UploadedEnds
 from rivven.features.tiered_storage.backup.regular_check import RegularCheck
 from rivven.features.tiered_storage.backup.status_and_verify import RemoteInspection
 from rivven.features.tiered_storage.backup.writer import BackupWriter, StoreCopy
@@ -81,12 +81,13 @@ def start_backup(s: Services, remote: RemoteStore, tiering: Tiering, secret: Agr
     running = s.tasks.spawn(writer.run(), "backup")
 
     async def stop() -> None:
+        ends = UploadedEnds(s.replicas, remote, tiering)
         with suppress(TimeoutError):
             async with asyncio.timeout(s.config.shutdown_timeout_secs * FLUSH_FRACTION):
                 await tiering.flush_for_stop()
-                await read_uploaded_ends(s.replicas, remote, tiering)
+                await ends.read()
         running.cancel()
-        await writer.stop(s.config.shutdown_timeout_secs * LAST_ROUND_FRACTION)
+        await writer.stop(s.config.shutdown_timeout_secs * LAST_ROUND_FRACTION, ends.read)
 
     s.on_stop(Stage.UPLOADS, stop)
     return writer

@@ -19,7 +19,7 @@ from __future__ import annotations
 import asyncio
 import logging
 import math
-from collections.abc import Callable, Iterator
+from collections.abc import Awaitable, Callable, Iterator
 from contextlib import suppress
 from typing import Any, Final, NamedTuple
 from uuid import UUID
@@ -198,13 +198,27 @@ class BackupWriter:
             await self.upload_changes()
             await asyncio.sleep(self._period_s if self.complete_ms else min(self._period_s, 1))
 
-    async def stop(self, seconds: float) -> None:
-        """Uploads the last changes and a final heartbeat, so no restore waits, and logs what is left."""
+    async def stop(self, seconds: float, read_ends: Callable[[], Awaitable[None]]) -> None:
+        """Uploads the last changes and a final heartbeat, so no restore waits, and logs what is left.
+
+        A partition can lose its leader at any await. So `read_ends` asks the bucket for the uploads of such
+        partitions right before the heartbeat is dated, and again right before the warning.
+        """
+
+        async def read_ends_briefly() -> None:
+            with suppress(TimeoutError):
+                async with asyncio.timeout(seconds / 2):  # The heartbeat must still get its turn.
+                    await read_ends()
+
         changes = self._changes
         with suppress(TimeoutError):
             async with asyncio.timeout(seconds):
                 if self._store.writable:
-                    await self.upload_changes(stopped=True)
+                    await self._try_upload(stopped=True)
+                    await read_ends_briefly()
+                    with suppress(BucketError):
+                        await self._end_round(stopped=True)
+                    await read_ends()
         left = list(self._describe_missing_uploads())
         if len(left) > NAMED_MAX:
             left[NAMED_MAX:] = [f"records of {len(left) - NAMED_MAX} more partitions"]
@@ -231,11 +245,19 @@ class BackupWriter:
             if first < end:
                 yield f"offsets {first} to {end - 1} of {partition.topic_name}-{partition.index}"
 
-    async def upload_changes(self, *, stopped: bool = False) -> None:
+    async def upload_changes(self) -> None:
         """Uploads what has changed in the key store and the metadata, and then a heartbeat. After a failure,
         the heartbeat's `complete_ms` shows that the backup is behind.
         """
-        began_ms, failed = self._now_ms(), False
+        has_succeeded = await self._try_upload(stopped=False)
+        with suppress(BucketError):
+            await self._end_round(stopped=False)
+            if has_succeeded and self._store.writable and self._is_controller and self._is_cleaning_due():
+                await self._delete_outdated_objects()
+
+    async def _try_upload(self, *, stopped: bool) -> bool:
+        """Uploads the key store and the metadata. Returns False after a failure, which it reports."""
+        began_ms = self._now_ms()
         try:
             await self._claim_bucket()
             if self._earlier_ms is None:
@@ -249,17 +271,22 @@ class BackupWriter:
                 self._renewed_at = now
                 self.upload_all_again()
             self._refresh_directory_users()
+            changes = self._changes
             if stopped:
                 await self._upload_last_changes()
             else:
                 await self.upload(with_metadata=True)
-            if self._saved_changes == self._changes:
+            if self._saved_changes >= changes:  # A later change is also later than `began_ms`.
                 self._saved_ms = began_ms
             self._store.faults.clear(_SUBJECT)
         except RivvenError as error:
-            failed = True
             if not isinstance(error, BucketError):  # The store has reported a BucketError itself.
                 self._store.faults.report(_SUBJECT, "backup_stalled", str(error))
+            return False
+        return True
+
+    async def _end_round(self, *, stopped: bool) -> None:
+        """Dates this node's backup, and uploads the heartbeat. Raises BucketError."""
         earlier_ms = self._earlier_ms or 0
         records_ms = self._backlog.sample(
             self._upload_progress(),
@@ -274,10 +301,7 @@ class BackupWriter:
             records_ms = self._backlog.sample(self._progress_as_last_leader(), self._now_ms(), earlier_ms)
             led_ms = min(records_ms, self._saved_ms or earlier_ms)
         if self._store.writable:
-            with suppress(BucketError):
-                await self._upload_heartbeat(stopped, led_ms)
-                if self._is_controller and not (failed or stopped) and self._is_cleaning_due():
-                    await self._delete_outdated_objects()
+            await self._upload_heartbeat(stopped, led_ms)
 
     async def _upload_last_changes(self) -> None:
         """Nodes that stop together race for the snapshot, and no later round repeats the loser's upload."""
