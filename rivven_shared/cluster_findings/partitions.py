@@ -90,7 +90,8 @@ def partition_findings(status: ClusterInfo) -> Iterator[Finding]:
     )
     yield from _if_any(DRAIN_BLOCKED, "partitions that cannot leave a drained node", status.get("stranded"))
     weak, few = status.get("bear_fewer"), status.get("few_copies")
-    if weak != few:
+    # While a node is away or catches up, its topics tolerate less too, and more replicas are no remedy.
+    if status.get("whole") and weak != few:
         text = "topics that tolerate fewer node failures than the cluster"
         yield from _if_any(TOO_FEW_REPLICAS, text, weak, _remedy_for_weak_topics(status))
     yield from _if_any(TOO_FEW_REPLICAS, "topics with fewer than three replicas", few)
@@ -106,7 +107,7 @@ def _if_any(
 def _remedy_for_weak_topics(status: ClusterInfo) -> str:
     voters = len(status.get("voters", ()))
     remedy = (
-        "wait for their replicas, lower their min.insync.replicas, or:"
+        "lower their min.insync.replicas, or:"
         f" rivven cluster rebalance --min-replicas {voters}; or for one topic:"
         f" rivven topic alter NAME --replication-factor {voters}"
     )

@@ -160,6 +160,17 @@ async def test_cluster_status_suggests_recovery_only_if_most_voters_do_not_answe
     assert ("recover" in str(list(advice(found, _probe_of(others))))) is recover
 
 
+async def test_cluster_status_advises_no_rebalance_while_a_restarted_node_catches_up():
+    world = World()
+    world.members = [QuorumMember(node, True, 10, 0, ("a",), 0) for node in (1, 2, 3)]
+    world.alter(world.partition(1, 2, 3, min_insync_replicas="2"), leaving=(3,))
+    found = await world.status()
+    assert found["bear_fewer"]["count"] == 1
+    codes = [each.code for each in judge_cluster(found)]
+    assert "UNDER_REPLICATED" in codes
+    assert "TOO_FEW_REPLICAS" not in codes
+
+
 async def test_cluster_status_reports_how_many_node_losses_the_voters_and_topics_can_tolerate():
     world = World()
     for node in (4, 5):
