@@ -42,8 +42,8 @@ REASONS: Final = {
     "unknown_topic": "Its objects are kept; delete them by hand if nobody needs them",
     "backup_stalled": "The backup grows older until the key store and the metadata can be uploaded",
     "backup_damaged": (
-        "A restore fails until that is uploaded again. If no disk has it, put the object back, or trim or"
-        " delete the topic"
+        "A restore fails until that is uploaded again. If no disk has it, put the object back, or trim the"
+        " topic, or delete and purge it"
     ),
     "waits_for_key": "Nothing more of the partition is uploaded, and its local segments stay",
     "missing_object": _DAMAGED_OBJECT_ADVICE,
