@@ -137,7 +137,7 @@ async def retained_start(log: PartitionLog, expiry_ms: int, remote_end: int | No
     """Returns the local log start offset after expired segments are deleted. Raises KAFKA_STORAGE_ERROR."""
     loaded = log.usable()
     if log.config.deletes_locally and not loaded.replacing:
-        await _ensure_timestamps(log, loaded)
+        await _ensure_timestamps(log, loaded, expiry_ms)
         # The log may have changed during the wait. Unsaved epochs are only in batches that would be deleted.
         if not log.deleted and log.online and log.usable() is loaded and not loaded.unsaved_epochs:
             if remote_end is None:
@@ -165,29 +165,37 @@ def _is_future(log: PartitionLog, time_ms: int) -> bool:
     return time_ms > log.context.clock.now_ms()
 
 
-async def _ensure_timestamps(log: PartitionLog, loaded: LoadedLog) -> None:
-    """Load the largest timestamps of the oldest segments that lack them, `SEGMENTS_PER_PASS` at most."""
+async def _ensure_timestamps(log: PartitionLog, loaded: LoadedLog, expiry_ms: int) -> None:
+    """Loads the timestamps that the oldest segments lack, until it meets a segment that has not expired."""
     age_max, _ = log.config.local_retention
     if age_max < 0:
         return
     unknown = [segment for segment in loaded.segments if segment.max_timestamp == UNKNOWN_TIMESTAMP]
-    if not unknown:
-        return
+    for first in range(0, len(unknown), SEGMENTS_PER_JOB):
+        segments = unknown[first : first + SEGMENTS_PER_JOB]
+        await _load_timestamps(log, segments)
+        if log.deleted or log.loaded is not loaded:
+            return
+        if not all(UNKNOWN_TIMESTAMP < segment.max_timestamp < expiry_ms - age_max for segment in segments):
+            return
+
+
+SEGMENTS_PER_JOB = 64
+"""Most segments whose timestamps one job loads, so that reads need not wait long for its thread."""
+
+
+async def _load_timestamps(log: PartitionLog, segments: list[Segment]) -> None:
     context, interval = log.context, log.config.index_interval_bytes
-    job = partial(load_timestamps, context.files, context.cache, unknown[:SEGMENTS_PER_PASS], interval)
+    job = partial(load_timestamps, context.files, context.cache, segments, interval)
     try:
         await run_on_worker(context.threads, context.readers, job)
     except OSError as error:
         context.log_error(f"{log!r}: {error}")
     except BatchDamaged as damage:
-        if not any(segment.retired for segment in unknown):
+        if not any(segment.retired for segment in segments):
             log.take_offline(f"{log.path}, {damage}")
-    for segment in unknown:
+    for segment in segments:
         context.index_memory.touch(segment)
-
-
-SEGMENTS_PER_PASS = 64
-"""Most segments whose timestamps one pass loads, oldest first. The others wait for the next pass."""
 
 
 def _new_start(log: PartitionLog, loaded: LoadedLog, expiry_ms: int, bound: int) -> int:

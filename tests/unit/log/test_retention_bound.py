@@ -6,8 +6,10 @@ from dataclasses import replace
 import pytest
 
 from rivven.config.topic_settings import TopicConfig
+from rivven.log import retention
 from rivven.log.retention import delete_expired
 from rivven.log.retention_bound import CLOCK_AHEAD_MS
+from rivven.log.segment import UNKNOWN_TIMESTAMP
 from rivven.records.batch import parse_header, patch_offset_and_epoch
 from tests.unit.log.harness import NOW, batch_of, broker
 
@@ -44,6 +46,20 @@ def test_old_record_expires_although_new_ones_follow_it_at_once(append, restarts
     with broker(files, CONFIG) as made:
         made.clock.ms = old + RETENTION + SEGMENT + 1
         assert timestamps_left(made) == [old + SEGMENT + 1, NOW]
+
+
+def test_first_check_after_a_start_deletes_all_expired_segments_and_reads_few_others(monkeypatch):
+    monkeypatch.setattr(retention, "SEGMENTS_PER_JOB", 2)
+    timestamps = [NOW - RETENTION + number * 2 * SEGMENT for number in range(10)]
+    with broker(config=CONFIG) as first:
+        for timestamp in timestamps:
+            produce(first, timestamp)
+        files = first.stop(clean=True)
+    with broker(files, CONFIG) as made:
+        made.clock.ms = timestamps[5] + RETENTION
+        made.run(delete_expired(made.log, made.clock.ms))
+        assert made.log.log_start_offset == 5
+        assert made.log.usable().segments[-2].max_timestamp == UNKNOWN_TIMESTAMP
 
 
 @pytest.mark.parametrize("append", [produce, copy])
