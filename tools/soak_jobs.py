@@ -96,6 +96,7 @@ SERIES = [
     ("simulation/replication/test_unclean_elections.py", f"{CLUSTER} log workers", 300, 3_000),
     ("simulation/replication/test_random_nodes.py", f"{CLUSTER} log workers", 100, 1_000),
     ("simulation/replication/test_rules.py", CLUSTER, 10_000, 100_000),
+    ("simulation/retention/test_retention_simulation.py", f"features/bridges {CLUSTER} log remote", 12, 240),
     ("simulation/rights/test_revoking_unused.py", ACCESS_REPORT, 300, 6_000),
     ("simulation/tiering/test_lost_objects.py", f"{CLUSTER} remote", 40, 1_000),
     ("simulation/tiering/test_operator_simulation.py", f"{CLUSTER} remote", 40, 1_000),

@@ -25,7 +25,7 @@ from rivven.machine.journal_frames import records_of
 from rivven.records.batch import iterate_batches, read_records
 from rivven.remote.manifest import HEAD_NAME, decode_head, decode_page, topic_folder
 from rivven.remote.store import OwnerMark, RemoteStore, read_owner
-from tests.simulation.replication.nodes import Keys, Threads
+from tests.simulation.replication.nodes import Threads
 from tests.simulation.tiering.single import SingleWorld
 from tests.simulation.tiering.world import TieredWorld
 
@@ -158,9 +158,12 @@ def values_in(stored, image, topic_id):
 
 
 async def restored(old, place):
-    """`rivven cluster restore --force` for a single node, without keys."""
-    operator, bucket = old.operator, old.bucket
-    site, image = new_site(operator, 1, True, place), backed_up_image(old)
+    return await restore_into(new_site(old.operator, 1, True, place), old)
+
+
+async def restore_into(site, old, room=1 << 40):
+    """`rivven cluster restore --force` for a single node, without the backup's keys."""
+    operator, bucket, image = old.operator, old.bucket, backed_up_image(old)
     backup = SimpleNamespace(
         image=image, contents=await object_format.read_contents(bucket), keys_of=lambda _: []
     )
@@ -172,11 +175,12 @@ async def restored(old, place):
     events = restored_events(image, owner.generation + 1, None, Location(""), (), restoration.epoch_of, 0)
     site.take([tuple(events)])
 
-    keys, operator.threads = Keys(0), Threads(operator.random)
+    keys, operator.threads = site.keys[1], Threads(operator.random)
     keys.waiting = dict
     directory = LogDirectory.open("/data", site.disks[1], operator.threads, site, node_id=1, keys=keys)
-    downloads = DownloadPlan(restoration, room=0 if owner.generation % 2 else 1 << 40)
-    await _restore_logs(SimpleNamespace(directory=directory, topic_keys=keys), restoration, downloads)
+    downloads = DownloadPlan(restoration, room=0 if owner.generation % 2 else room)
+    storage = SimpleNamespace(directory=directory, topic_keys=keys)
+    await _restore_logs(storage, restoration, downloads, resume=False)
     await directory.close()
     site.disks[1].restart()
     site.given_up = dict(old.given_up)

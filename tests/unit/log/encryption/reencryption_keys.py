@@ -12,8 +12,8 @@ from rivven.testing.segment_keys import StaticSegmentKeys
 class ReencryptionTestKeys(StaticSegmentKeys):
     """With what `reencryption.ReencryptionKeys` needs; it outlives a broker, like a key store."""
 
-    def __init__(self) -> None:
-        super().__init__()
+    def __init__(self, seed: int = 0) -> None:
+        super().__init__(seed)
         self.asked: set[UUID] = set()
         self.retired: list[bytes] = []
         self.unsealed: set[UUID] = set()
