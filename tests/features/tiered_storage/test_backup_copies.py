@@ -3,10 +3,11 @@
 import json
 import shutil
 import subprocess
+import sys
 
 import pytest
 
-from rivven.features.tiered_storage.backup import log_restore
+from rivven.features.tiered_storage.backup import log_restore, restored_directory
 from rivven.features.tiered_storage.backup import restore as restoring
 from rivven.remote.bucket import NoVerdict
 from rivven.remote.folder.objects import MARKER
@@ -35,7 +36,7 @@ from tests.features.tiered_storage.tiered import consume, delete_records, produc
 from tests.generated.backup.model import now_ms
 from tests.health.stage import findings_of
 from tests.shipped.broker import ShippedBroker
-from tests.shipped.command import execute
+from tests.shipped.command import RIVVEN, execute
 from tests.shipped.earlier import EIGHTH_RELEASE, RELEASED, program_of
 from tests.shipped.tenants import admin_of
 
@@ -64,6 +65,20 @@ async def upload_in_steps(writer, *, with_metadata, **options):
         await hold("before-heartbeat")
 
 BackupWriter.upload = upload_in_steps
+"""
+
+KILLED_WHILE_A_LOG_IS_REPLACED = """
+import os, runpy, sys
+from rivven.log.directory import LogDirectory
+
+remove = LogDirectory._remove_partition
+
+async def remove_and_die(*arguments):
+    await remove(*arguments)
+    os._exit(99)
+
+LogDirectory._remove_partition = remove_and_die
+runpy.run_path(sys.argv.pop(1), run_name="__main__")
 """
 
 
@@ -141,6 +156,24 @@ def test_interrupted_download_resumes_and_the_records_outlive_the_backup(site, m
     assert copied == [*names, names[-1]]
     assert shown[0] < shown[-1] == 1
     assert not any(VALUES[0] in file.read_bytes() for file in site.node.data.rglob("*") if file.is_file())
+    site.assert_survives_the_folder(VALUES)
+
+
+def test_restore_that_resumes_after_a_kill_reports_no_damage(site, monkeypatch):
+    restore_logs = restored_directory._restore_logs
+
+    async def fail_at_the_end(*arguments, **options):
+        await restore_logs(*arguments, **options)
+        raise NoVerdict("the volume is gone")
+
+    site.lose_node()
+    monkeypatch.setattr(restored_directory, "_restore_logs", fail_at_the_end)
+    site.restore_in_process(Exit.STORAGE)
+    command = [RIVVEN, "cluster", "restore", "--config", site.node.config_path, "--keyring", site.keyring]
+    killed = execute([sys.executable, "-c", KILLED_WHILE_A_LOG_IS_REPLACED, *command], timeout=120)
+    assert killed.returncode == 99, killed.stderr
+    said = execute(command, timeout=120, check=True).stderr
+    assert not any(word in said for word in ("offline", "missing", "damaged")), said
     site.assert_survives_the_folder(VALUES)
 
 

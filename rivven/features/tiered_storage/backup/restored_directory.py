@@ -13,6 +13,7 @@ A key store outside the data directory is moved aside, never deleted.
 from __future__ import annotations
 
 import asyncio
+import logging
 import os
 import shutil
 from contextlib import suppress
@@ -52,6 +53,7 @@ from rivven.keys.former_keks import FORMER_KEKS_NAME
 from rivven.keys.key_store import STATE_NAME, open_key_store
 from rivven.keys.key_store_backup import keks_in, restore_remote_keys
 from rivven.keys.secrets import AUDIT_SIGNING, ERASURE_SIGNING, PLAIN_FILES
+from rivven.log.directory import LogDirectory
 from rivven.log.files import OsFiles
 from rivven.log.identity import LOCK_NAME, lock_directory
 from rivven.machine.journal_frames import chunk_records
@@ -182,7 +184,7 @@ async def fill_directory(
             _write_marker(config, _fingerprint(config, restoration, owner))
         # Reopen the storage, because topic keys are loaded only when the directory is opened.
         async with offline_storage(config, restoring=owner.cluster_id) as (storage, _):
-            positions = await _restore_logs(storage, restoration, downloads)
+            positions = await _restore_logs(storage, restoration, downloads, resume=resume)
         if isinstance(bucket := restoration.backup.bucket, HeldWrites):
             await bucket.finish_rehearsal(config.data_dir, restoration.backup.contents.complete_ms)
         await auditing.trail.result(result)
@@ -281,7 +283,27 @@ async def _restore_metadata(
         await asyncio.to_thread(write_private, config.data_dir / FILE_NAMES, sealed)
 
 
-async def _restore_logs(storage: Storage, restoration: Restoration, downloads: DownloadPlan) -> PositionPlan:
+async def _drop_unfinished_logs(directory: LogDirectory, restoration: Restoration) -> None:
+    """Recovers the logs of an interrupted restore, and deletes those that it has left half made.
+
+    The backup has their records, so recovery's reports of damage would be false alarms.
+    """
+    logger = logging.getLogger("rivven.log")
+    level = logger.level
+    logger.setLevel(logging.CRITICAL)  # A failure of the whole directory still shows.
+    try:
+        for topic in restoration.topics:
+            config = restoration.config_of(topic)
+            for log in await directory.open_partitions(topic.topic_id, range(topic.partitions), config):
+                if not log.online:
+                    await directory.delete_partition(*log.key)
+    finally:
+        logger.setLevel(level)
+
+
+async def _restore_logs(
+    storage: Storage, restoration: Restoration, downloads: DownloadPlan, *, resume: bool = False
+) -> PositionPlan:
     """Creates all local logs, and returns how it has moved groups and sources back."""
     directory, keys = storage.directory, storage.topic_keys
     assert directory is not None
@@ -292,6 +314,8 @@ async def _restore_logs(storage: Storage, restoration: Restoration, downloads: D
     )
     for topic_id, why in keys.waiting().items():
         raise StorageFailed(f"topic {restoration.image.topics_by_id[topic_id].name} gets no keys: {why}")
+    if resume:
+        await _drop_unfinished_logs(directory, restoration)
     now_ms = SystemClock().now_ms()
     positions = await plan_positions(restoration, now_ms)
 
