@@ -12,8 +12,8 @@ from rivven.features.tiered_storage.backup import object_format
 from rivven.features.tiered_storage.backup.leaderless_partitions import UploadedEnds
 from rivven.features.tiered_storage.backup.writer import BackupWriter, StoreCopy
 from rivven.features.tiered_storage.service import Tiering
+from tests.simulation.tiering.refusals import no_quorum, refuse_pieces
 from tests.simulation.tiering.sites import SECRET, Controller
-from tests.simulation.tiering.test_backup_tails import no_quorum, refuse_pieces
 from tests.simulation.tiering.world import TieredWorld
 
 SNAPSHOT, HEARTBEAT = object_format.snapshot_key(0), object_format.heartbeat_key(0, 3)

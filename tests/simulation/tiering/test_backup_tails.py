@@ -13,27 +13,10 @@ from rivven.cluster.tiering.remote_log_view import RemotePart
 from rivven.errors import RivvenError
 from rivven.features.tiered_storage.backup.former_bucket_folders import FormerFolders
 from rivven.features.tiered_storage.backup.leaderless_partitions import UploadedEnds
-from rivven.remote.bucket import NoVerdict
 from rivven.remote.manifest import encode_head
+from tests.simulation.tiering.refusals import no_quorum, refuse_pieces
 from tests.simulation.tiering.uploads import TIERED, objects_in, uploaded
 from tests.simulation.tiering.world import TieredWorld
-
-
-def refuse_pieces(world):
-    """Returns the function that lets them through again."""
-    put = world.bucket.put
-
-    async def throttled(key, *more, **conditions):
-        if "/0/0" in key:
-            raise NoVerdict("slow down")
-        return await put(key, *more, **conditions)
-
-    world.bucket.put = throttled
-    return lambda: setattr(world.bucket, "put", put)
-
-
-async def no_quorum(_command):
-    raise RivvenError("no quorum")
 
 
 async def never(*_):
