@@ -22,7 +22,7 @@ from pathlib import Path
 from benches.harness import loads, measures, results
 from benches.harness.checkouts import OURS, ROOT, candidate_of, on_python
 from benches.harness.report import Report
-from benches.scenarios import aged, cloud, endurance, kafka, memory, start
+from benches.scenarios import aged, cloud, endurance, flat_endurance, kafka, memory, start
 from benches.scenarios.catalogue import Scenarios
 
 SECONDS = 3.0  # one throughput measurement; long enough for several segment flushes
@@ -35,8 +35,9 @@ DEFAULT_RUN = {
 """Its scenarios, each with the seconds after which it is ended."""
 RUN_SECONDS_MAX = 1800
 _CATALOGUE = [name for name in vars(Scenarios) if not name.startswith("_")]
+LASTING = {"endurance": endurance, "flat_endurance": flat_endurance}
 NAMES = list(
-    dict.fromkeys([*DEFAULT_RUN, "cluster", "start_and_idle", "aged", "memory", "endurance", *_CATALOGUE])
+    dict.fromkeys([*DEFAULT_RUN, "cluster", "start_and_idle", "aged", "memory", *LASTING, *_CATALOGUE])
 )
 BESIDE_A_COMMIT = ("kafka", "cluster", "cloud", "start_and_idle", "aged", "memory", "stalls", "turns")
 OTHER_PYTHON = "BENCH_PYTHON"
@@ -145,8 +146,8 @@ def _run(name: str, report: Report, directory: Path, given: argparse.Namespace) 
         cloud.measure(report, directory, given.loads, given.seconds or kafka.SECONDS, given.rounds, beside)
     elif name == "aged":
         aged.measure(report, directory / "broker", beside)
-    elif name == "endurance":
-        endurance.measure(report, directory, given.seconds or endurance.SECONDS)
+    elif name in LASTING:
+        LASTING[name].measure(report, directory, given.seconds or LASTING[name].SECONDS)
     elif name == "memory":
         memory.measure(report, directory, candidates)
     elif name == "start_and_idle":

@@ -39,6 +39,8 @@ LIVE_RATE = 100
 UPDATE_RATE, UPDATED_KEYS = 100_000, 100_000
 COMPACTED_MEGABYTES = 55
 """A cleaner has nothing to do below this: four active segments, and twice the 11 MB of live records."""
+LARGE_BATCHES, LONG_LINGER = "batch.size=262144", "linger.ms=20"
+DRAINED_RECORDS_MAX = 500_000
 START = "start"
 """The row of start-up and idle memory, which needs no load."""
 
@@ -70,12 +72,11 @@ class Bench:
 
 @dataclass(frozen=True)
 class Load:
-    """`prepared` takes a side and the length of its turns. `headline` names the README's figures."""
+    """`prepared` takes a side and the length of its turns."""
 
     name: str
     title: str
     prepared: Callable[[Bench, float], AbstractContextManager[TakeTurn]]
-    headline: tuple[str, ...]
     sides: tuple[str, ...] = (KAFKA, RIVVEN, KAFKA_SYNCED)
     nodes: int = 1
 
@@ -107,13 +108,14 @@ def _metered(bench: Bench) -> Iterator[dict[str, float]]:
         kinds = measures.family_seconds, measures.compiler_seconds
         return [time.monotonic(), *map(bench.total, kinds), *(clock(bench.tools.pid) for clock in kinds)]
 
-    figures, before = {}, clocks()
+    figures, before, stolen = {}, clocks(), measures.stolen_seconds()
     with _sampling(partial(bench.total, measures.anonymous_megabytes)) as memory:
         yield figures
     wall, broker, jit, clients, clients_jit = (now - then for now, then in zip(clocks(), before, strict=True))
     figures["cost"] = 1e6 * (broker - jit) / figures["records"]
     figures["cores"] = (broker - jit) / wall
     figures["memory"] = max(memory)
+    figures["steal"] = 100 * (measures.stolen_seconds() - stolen) / (wall * os.cpu_count())
     figures["client_cores"] = clients / wall
     figures["client_jit"] = 100 * clients_jit / clients
     if bench.broker.is_kafka:
@@ -142,6 +144,40 @@ def _steady(rate: int, partitions: int, bench: Bench, seconds: float) -> Turn:
         figures.update(_of_producers([producer()], rate), records=records)
         _require_read(consumer().records, records)
     return Turn(figures)
+
+
+def _flat(rate: int, partitions: int, settings: Sequence[str], bench: Bench, seconds: float) -> Turn:
+    """The tool takes a count and no time, so every side gets the records of `seconds` at this `rate`."""
+    records = int(rate * seconds)
+    with bench.topic(partitions) as topic:
+        os.sync()  # What another side has left unsynced must not be written in this turn.
+        measures.warm_memory(min(2 << 30, 1200 * records * len(bench.broker.processes)))
+        with _metered(bench) as figures:
+            produced = bench.tools.produce(
+                bench.broker, topic, records, -1, 1024, ramp_records=records // 10, settings=settings
+            )()
+            figures.update(rate=produced.rate, records=records)
+    return Turn(figures)
+
+
+@contextmanager
+def _drain(bench: Bench, turn_seconds: float) -> Iterator[TakeTurn]:
+    broker, tools = bench.broker, bench.tools
+    records = min(DRAINED_RECORDS_MAX, int(50_000 * turn_seconds))
+
+    def turn(seconds: float) -> Turn:
+        drains, end = [], time.monotonic() + seconds
+        with _metered(bench) as figures:
+            while time.monotonic() < end:
+                drains.append(tools.consume(broker, topic, records)())
+                _require_read(drains[-1].records, records)
+            figures["records"] = sum(each.records for each in drains)
+        return Turn(figures | {"rate": 1000 * figures["records"] / sum(each.milliseconds for each in drains)})
+
+    with bench.topic(16) as topic:
+        tools.produce(broker, topic, records, -1, 1024)()
+        os.sync()
+        yield turn
 
 
 def _many(bench: Bench, seconds: float) -> Turn:
@@ -262,24 +298,35 @@ def _unprepared(
     return lambda bench, _: nullcontext(partial(turn, bench))
 
 
+def _at_full_speed(
+    rate: int, partitions: int, *settings: str
+) -> Callable[[Bench, float], AbstractContextManager[TakeTurn]]:
+    return _unprepared(partial(_flat, rate, partitions, settings))
+
+
 LOADS = (
+    Load(
+        "flat",
+        "full speed, default producer",
+        _at_full_speed(50_000, 16),
+        (KAFKA, RIVVEN, KAFKA_SYNCED, TWO_PROCESSES),
+    ),
+    Load("flat_one", "full speed, one partition", _at_full_speed(15_000, 1)),
+    Load("flat_large", "full speed, 256 KiB batches", _at_full_speed(80_000, 16, LARGE_BATCHES, LONG_LINGER)),
+    Load("flat_batch", "full speed, only `batch.size`", _at_full_speed(80_000, 16, LARGE_BATCHES), (RIVVEN,)),
+    Load("flat_linger", "full speed, only `linger.ms`", _at_full_speed(50_000, 16, LONG_LINGER), (RIVVEN,)),
+    Load("flat_replicas", "full speed on three nodes", _at_full_speed(15_000, 16), nodes=3),
+    Load("drain", "one consumer at full speed", _drain),
     Load(
         "steady",
         "20,000 records/s with retention",
         _unprepared(partial(_steady, 20_000, 16)),
-        ("p50", "p99", "cost"),
         (KAFKA, RIVVEN, KAFKA_SYNCED, TWO_PROCESSES),
     ),
-    Load("many", "50 producers and 50 consumers", _unprepared(_many), ("p99", "cost")),
-    Load("backlog", "cold backlog of one-record batches", _backlog, ("rate", "cost"), (KAFKA, RIVVEN)),
-    Load("compacted", "100,000 updates/s, compacted", _unprepared(_compacted), ("p99", "cost")),
-    Load("latency", "one record at a time", _unprepared(_latency), ("rate", "p99")),
-    Load(
-        "replicas",
-        "2,000 records/s on three nodes",
-        _unprepared(partial(_steady, 2000, 6)),
-        ("p99", "cost"),
-        nodes=3,
-    ),
+    Load("many", "50 producers and 50 consumers", _unprepared(_many)),
+    Load("backlog", "cold backlog of one-record batches", _backlog, (KAFKA, RIVVEN)),
+    Load("compacted", "100,000 updates/s, compacted", _unprepared(_compacted)),
+    Load("latency", "one record at a time", _unprepared(_latency)),
+    Load("replicas", "2,000 records/s on three nodes", _unprepared(partial(_steady, 2000, 6)), nodes=3),
 )
 BY_NAME = {load.name: load for load in LOADS}

@@ -2,12 +2,12 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from statistics import median
 
-from benches.harness.comparisons import KAFKA, KAFKA_SYNCED, RIVVEN
+from benches.harness.comparisons import KAFKA, KAFKA_SYNCED, RIVVEN, is_worse
 from benches.harness.report import marked, number, table
-from benches.harness.sustained_loads import BY_NAME, START
+from benches.harness.sustained_loads import BY_NAME, LARGE_BATCHES, LONG_LINGER, START
 from benches.harness.sustained_run import ROUNDS, SECONDS, TWO_PROCESSES, WARM_JIT_PERCENT, Measured, Run
 
 FIGURES = {
@@ -26,24 +26,52 @@ FIGURES = {
     "jit": "JIT's share of the broker's CPU time, %",
     "client_jit": "JIT's share of the clients' CPU time, %",
     "client_cores": "cores that the clients keep busy",
+    "steal": "CPU time that the hypervisor took, %",
     "start": "time to the first record, s",
     "idle_memory": "idle memory, MB",
 }
 COMPARED = ("rate", "p50", "p99", "cost", "memory", "start", "idle_memory")
 TITLES = {**{name: load.title for name, load in BY_NAME.items()}, START: "start-up"}
-WITHOUT_WARM_UP = (("steady", "memory"), (START, "start"), (START, "idle_memory"))
-"""The README has these figures whatever the JIT did."""
+HEADLINES = (
+    ("flat", "rate"),
+    ("flat_large", "rate"),
+    ("flat_replicas", "rate"),
+    ("backlog", "rate"),
+    ("steady", "p99"),
+    ("compacted", "p99"),
+    ("steady", "cost"),
+    ("steady", "memory"),
+    (START, "start"),
+)
+"""The README's rows, by load and figure. Rivven's worst result is added to them."""
+KINDS = {
+    "rate": "throughput",
+    "p99": "latency",
+    "cost": "CPU time",
+    "memory": "memory",
+    "start": "start-up time",
+}
 KEPT_UP_PERCENT = 95
-NOT_WARM = "not warm"
-BASELINE = "1cd84a0e6"
-"""0.8.0."""
+FELL_BEHIND = "fell behind the offered rate"
+TUNING = {
+    ("flat", RIVVEN): "the defaults: `batch.size=16384`, `linger.ms=5`",
+    ("flat_linger", RIVVEN): f"`{LONG_LINGER}`",
+    ("flat_batch", RIVVEN): f"`{LARGE_BATCHES}`",
+    ("flat_large", RIVVEN): "both",
+    ("flat", TWO_PROCESSES): "the defaults, and `--processes 2` at the broker",
+}
+"""The rows of the tuning guide, by load and side."""
+BASELINE = "947db6ea1"
+"""0.9.0."""
 TARGETS = (
-    ("compacted", "cost", BASELINE, 0.55),
+    ("flat", "rate", BASELINE, 1.2),
+    ("flat", "cost", BASELINE, 0.9),
+    ("steady", "cost", BASELINE, 0.92),
+    ("flat_one", "rate", BASELINE, 1.0),
     ("compacted", "disk_growth", None, 1.1),
     ("backlog", "read", None, 1.3),
-    ("backlog", "cost", BASELINE, 0.6),
 )
-"""The load, the figure, the side that it is divided by, and the upper bound."""
+"""The load, the figure, the side that it is divided by, and the bound: a lower one for a throughput."""
 SETTING = (
     "Rivven runs as `rivven setup` configures it: with TLS, SCRAM, encryption at rest, and a sync before each"
     " acknowledgement. Kafka has TLS and SCRAM, and runs with its default of no syncs, and with"
@@ -52,21 +80,23 @@ SETTING = (
 
 
 def headlines(run: Run) -> list[str]:
-    cold = [name for name, measured in _loads(run) if measured.is_cold(KAFKA)]
-    shown = [(name, figure) for name, load in BY_NAME.items() if name not in cold for figure in load.headline]
-    rows = [
-        _headline(name, run.loads[name], figure)
-        for name, figure in (*shown, *WITHOUT_WARM_UP)
-        if name in run.loads and run.loads[name].values(KAFKA, figure)
+    shown = [row for row in HEADLINES if _lead(run, KAFKA, *row)]
+    worst = _worst_result(run)
+    if worst is not None and worst not in shown:
+        shown.append(worst)
+    rows = [_headline(name, run.loads[name], figure) for name, figure in shown]
+    legend = [
+        SETTING,
+        "In brackets is Rivven's figure divided by that Kafka's. It is bold where Rivven is worse.",
     ]
-    legend = ["In brackets is Rivven's figure divided by that Kafka's. It is bold where Rivven is worse."]
-    if any(NOT_WARM in row for row in rows):
-        legend.append("*Not warm* means that Kafka's JIT compiler was still at work, so it has no figure.")
-    if cold:
+    if cold := [name for name in dict(shown) if run.loads[name].is_cold(KAFKA)]:
         titles = "; ".join(f"*{TITLES[name]}*" for name in cold)
-        legend.append(f"These loads are left out, because Kafka's JIT compiler was still at work: {titles}.")
-    legend += [*_fallen_behind(run), *_worst_loss(run), *_provenance(run)]
-    return [SETTING, table(["load", "better is", RIVVEN, KAFKA, KAFKA_SYNCED], rows), "\n".join(legend)]
+        legend.append(f"Kafka's JIT compiler was still at work, which flatters Rivven, in: {titles}.")
+    return [
+        " ".join(_summary(run, shown, worst)),
+        table(["load", "better is", RIVVEN, KAFKA, KAFKA_SYNCED], rows),
+        "\n".join([*legend, *_provenance(run)]),
+    ]
 
 
 def details(run: Run) -> list[str]:
@@ -89,7 +119,7 @@ def sizing(run: Run) -> list[str]:
         [TITLES[name], processes, *(_shown(measured.median(side, figure), figure) for figure in figures)]
         for name, measured in _loads(run)
         for side, processes in ((RIVVEN, "1"), (TWO_PROCESSES, "2"))
-        if measured.values(side, "rate")
+        if measured.values(side, "p99")
     ]
     said = (
         "These loads ran with the configuration of `rivven setup`, on {processor} with Python {python}."
@@ -98,7 +128,19 @@ def sizing(run: Run) -> list[str]:
         " The clients shared those cores, so a second process shows its cost more than its gain."
     )
     head = ["load", "`--processes`", *(FIGURES[figure] for figure in figures)]
-    return [said.format_map(run.machine), table(head, rows)]
+    return [said.format_map(run.machine), table(head, rows), *_tuning(run)]
+
+
+def _tuning(run: Run) -> Iterator[str]:
+    if "flat" not in run.loads or not (default := run.loads["flat"].median(RIVVEN, "rate")):
+        return
+    rows = []
+    for (name, side), settings in TUNING.items():
+        if name in run.loads and (rate := run.loads[name].median(side, "rate")):
+            cost = _shown(run.loads[name].median(side, "cost"), "cost")
+            rows.append([settings, number(rate), f"{rate / default:.2f}", cost])
+    yield "One Java producer that sends keyed records of 1 KiB to 16 partitions at full speed got this:"
+    yield table(["settings", FIGURES["rate"], "times the default's", f"the broker's {FIGURES['cost']}"], rows)
 
 
 def _loads(run: Run) -> list[tuple[str, Measured]]:
@@ -118,45 +160,64 @@ def _ratio(measured: Measured, peer: str, figure: str) -> str:
     return marked(ratio, figure) if ratio and figure in COMPARED else ""
 
 
+def _fell_behind(measured: Measured, side: str, figure: str) -> bool:
+    """Whether this figure is a latency that shows only the queue in the producer."""
+    share = measured.median(side, "kept_up")
+    return figure in ("p50", "p99") and share is not None and share < KEPT_UP_PERCENT
+
+
 def _headline(name: str, measured: Measured, figure: str) -> list[str]:
-    def cell(peer: str) -> str:
-        if measured.is_cold(peer) and (name, figure) not in WITHOUT_WARM_UP:
-            return NOT_WARM
-        value, ratio = _shown(measured.median(peer, figure), figure), _ratio(measured, peer, figure)
+    def cell(side: str) -> str:
+        if _fell_behind(measured, side, figure):
+            return FELL_BEHIND
+        value = _shown(measured.median(side, figure), figure)
+        if side == RIVVEN or _fell_behind(measured, RIVVEN, figure):
+            return value
+        ratio = _ratio(measured, side, figure)
         return f"{value} ({ratio})" if ratio else value
 
     better = "higher" if figure == "rate" else "lower"
-    ours = _shown(measured.median(RIVVEN, figure), figure)
-    return [f"{TITLES[name]}: {FIGURES[figure]}", better, ours, cell(KAFKA), cell(KAFKA_SYNCED)]
+    return [f"{TITLES[name]}: {FIGURES[figure]}", better, *map(cell, (RIVVEN, KAFKA, KAFKA_SYNCED))]
 
 
-def _fallen_behind(run: Run) -> Iterator[str]:
-    for name, measured in _loads(run):
-        for side in (RIVVEN, KAFKA, KAFKA_SYNCED):
-            share = measured.median(side, "kept_up")
-            if share is not None and share < KEPT_UP_PERCENT:
-                yield (
-                    f"*{side}* reached only {share:.0f} % of the rate in *{TITLES[name]}*,"
-                    " so its latency there is mostly queueing in the producer."
-                )
+def _lead(run: Run, peer: str, name: str, figure: str) -> float | None:
+    """By what factor Rivven is better than a peer: below 1 if it is worse, and None without both figures."""
+    ratio = run.loads[name].ratio(RIVVEN, peer, figure) if name in run.loads else None
+    return ratio if figure == "rate" or ratio is None else 1 / ratio
 
 
-def _worst_loss(run: Run) -> Iterator[str]:
-    """Of all loads: a warmer Kafka would only be further ahead."""
-    losses = [
-        (1 / ratio if figure == "rate" else ratio, name, peer, figure)
-        for name, measured in _loads(run)
-        for peer in (KAFKA, KAFKA_SYNCED)
+def _worst_result(run: Run) -> tuple[str, str] | None:
+    """Of all loads, also those with a busy JIT: a warmer Kafka would only be further ahead."""
+    leads = [
+        (lead, name, figure)
+        for name, _ in _loads(run)
         for figure in COMPARED
-        if (ratio := measured.ratio(RIVVEN, peer, figure))
+        if (lead := _lead(run, KAFKA, name, figure)) and lead < 1
     ]
-    if losses and max(losses)[0] > 1:
-        factor, name, peer, figure = max(losses)
-        ours, theirs = (_shown(run.loads[name].median(side, figure), figure) for side in (RIVVEN, peer))
+    return min(leads)[1:] if leads else None
+
+
+def _summary(run: Run, shown: Sequence[tuple[str, str]], worst: tuple[str, str] | None) -> Iterator[str]:
+    """Where Rivven is ahead of Kafka and where it is behind, by the rows of the table."""
+    verdicts: dict[str, list[str]] = {"ahead of Kafka in": [], "behind in": [], "mixed in": []}
+    for figure, kind in KINDS.items():
+        if ahead := {_lead(run, KAFKA, name, each) >= 1 for name, each in shown if each == figure}:
+            verdict = "mixed in" if len(ahead) > 1 else "ahead of Kafka in" if True in ahead else "behind in"
+            verdicts[verdict].append(kind)
+    said = "; ".join(f"{verdict} {_listed(kinds)}" for verdict, kinds in verdicts.items() if kinds)
+    if worst is not None:
+        said += f", and at worst behind by a factor of {1 / _lead(run, KAFKA, *worst):.1f}"
+    if said:
+        yield f"Rivven is {said}."
+    if leads := [lead for row in shown if (lead := _lead(run, KAFKA_SYNCED, *row))]:
         yield (
-            f"Rivven's worst result against Kafka is a factor of {factor:.2f}, in"
-            f" *{TITLES[name]}: {FIGURES[figure]}*. There, Rivven has {ours}, and *{peer}* has {theirs}."
+            "Against a Kafka that also syncs before each acknowledgement, it is ahead in"
+            f" {sum(lead > 1 for lead in leads)} of these {len(leads)} figures."
         )
+
+
+def _listed(words: Sequence[str]) -> str:
+    return " and ".join(filter(None, (", ".join(words[:-1]), words[-1])))
 
 
 def _provenance(run: Run) -> Iterator[str]:
@@ -191,7 +252,8 @@ def _targets(run: Run) -> Iterator[list[str]]:
         else:
             value = measured.median(RIVVEN, figure)
         if value is not None:
-            yield [title, number(value), f"<= {bound}" + ("" if value <= bound else ", **missed**")]
+            target = f"{'>=' if figure == 'rate' else '<='} {bound}"
+            yield [title, number(value), target + ", **missed**" * is_worse(figure, value / bound)]
 
 
 def _all_figures(measured: Measured) -> str:

@@ -128,7 +128,7 @@ def measure(report: Report, directory: Path, seconds: float) -> None:
         problems = _lost_records(report, list(ledgers.values())) + _growing(report, usage, seconds)
         if problems:
             raise RuntimeError("; ".join(problems))
-        until(partial(_all_in_sync, nodes, list(ledgers)), PATIENCE_SECONDS, lambda: "A replica lags.")
+        until(partial(all_in_sync, nodes, list(ledgers)), PATIENCE_SECONDS, lambda: "A replica lags.")
 
 
 def _run(nodes: Deployment, ledgers: Mapping[str, Ledger], seconds: float) -> dict[str, list[float]]:
@@ -235,7 +235,7 @@ def _read(connection: Connection, topic: str, ledger: Ledger, flushed: threading
             catch_up()
 
 
-def _all_in_sync(nodes: Deployment, topics: Sequence[str]) -> bool:
+def all_in_sync(nodes: Deployment, topics: Sequence[str]) -> bool:
     with Client(nodes.side.listeners[SECURE][0]) as client:
         partitions = [each for topic in topics for each in client.describe_topic(topic).partitions]
     return {len(each.isr_nodes) for each in partitions} == {len(nodes.processes)}

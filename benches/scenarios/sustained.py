@@ -30,8 +30,14 @@ from benches.harness.sustained_run import (
 )
 from benches.scenarios import start
 
-ROWS = (START, "backlog", "compacted", "latency", "steady", "many", "replicas")
+ROWS = (
+    *(START, "backlog", "compacted", "latency", "steady", "many"),
+    *("flat", "flat_one", "flat_large", "flat_batch", "flat_linger", "drain"),
+    *("replicas", "flat_replicas"),
+)
 """In the order of a run. The loads with many requests come before `steady`, and warm Kafka up for it."""
+STEAL_PERCENT_MAX, STOLEN_REPEATS = 5, 2
+"""A turn is repeated, so many times at most, if the hypervisor has taken more than this of its CPU time."""
 WARM_UP_SECONDS, WARM_TURN_SECONDS, FIRST_TURN_SECONDS = 120, 20, 2
 
 
@@ -154,9 +160,17 @@ class Rounds:
         for count in range(self.rounds):
             for side in reversed(turns) if count % 2 else turns:
                 with _attempt(f"{name}: round {count + 1} of {side}", partial(recover, side)):
-                    measured.turns[side].append(turns[side](self.seconds))
+                    measured.turns[side].append(self._undisturbed(name, side, turns[side]))
                     _print(name, side, measured.turns[side][-1])
                 self.save()
+
+    def _undisturbed(self, name: str, side: str, take_turn: TakeTurn) -> Turn:
+        for _ in range(STOLEN_REPEATS):
+            turn = take_turn(self.seconds)
+            if turn.figures.get("steal", 0) <= STEAL_PERCENT_MAX:
+                return turn
+            _print(name, f"{side} (repeated)", turn)
+        return take_turn(self.seconds)
 
 
 @contextmanager

@@ -427,24 +427,27 @@ def test_short_turns_do_not_change_the_readme(root: Path) -> None:
 def test_readme_shows_one_sustained_run_beside_both_kafkas(root: Path) -> None:
     readme = readme_of(sustained_results(), root)
     assert "retention: CPU time, µs/record | lower | 3.00 | 2.00 (**1.50**) | 4.00 (0.75) |" in readme
-    assert "time: throughput, records/s | higher | 3.00 | 2.00 (1.50) | 4.00 (**0.75**) |" in readme
-    assert "| start-up: idle memory, MB | lower | 3.00 | 2.00 (**1.50**) |  |" in readme
+    rows = [line for line in readme.splitlines() if line.startswith("| ")][2:]
+    assert rows[0].endswith(
+        "producer: throughput, records/s | higher | 3.00 | 2.00 (1.50) | 4.00 (**0.75**) |"
+    )
+    assert len(rows) <= 10
+    assert "| start-up: time to the first record, s | lower | 3.00 | 2.00 (**1.50**) |  |" in rows
+    assert "ahead of Kafka in throughput; behind in latency, CPU time, memory and start-up time" in readme
     assert "commit abc123def" in readme and "3 x 60 s" in readme and "incomplete" not in readme
     assert "## Limits" in (root / results.README).read_text()
-    assert f"{BASELINE} | 1.00 | <= 0.55, **missed** |" in (root / results.RESULTS).read_text()
+    assert f"{BASELINE} | 1.00 | >= 1.2, **missed** |" in (root / results.RESULTS).read_text()
     assert "with retention | 2 | 3.00 | 3.00 | 3.00 | 3 |" in (root / results.SIZING).read_text()
+    assert "| `linger.ms=20` | 3.00 | 1.00 | 3.00 |" in (root / results.SIZING).read_text()
 
 
-def test_load_with_a_busy_jit_is_no_headline_but_keeps_its_memory_and_can_be_the_worst_loss(
-    root: Path,
-) -> None:
+def test_readme_adds_the_worst_result_and_names_a_busy_jit(root: Path) -> None:
     run = sustained_results()
-    run.loads["steady"].turns[KAFKA][0].figures.update(jit=20, cost=0.5)
-    run.loads["many"].turns[KAFKA_SYNCED][0].figures.update(jit=20)
+    run.loads["many"].turns[KAFKA][0].figures.update(jit=20, cost=0.5)
     readme = readme_of(run, root)
-    assert re.findall(r"(?m)^\| 20,000 .*?: (.*?) \|", readme) == ["peak memory, MB"]
-    assert "factor of 6.00, in *20,000 records/s with retention: CPU time" in readme
-    assert "consumers: p99 latency, ms | lower | 3 | 2 (**1.50**) | not warm |" in readme
+    assert "by a factor of 6.0" in readme
+    assert "consumers: CPU time, µs/record | lower | 3.00 | 0.50 (**6.00**) |" in readme
+    assert "flatters Rivven, in: *50 producers and 50 consumers*." in readme
 
 
 def test_readme_says_what_a_sustained_run_lacks(root: Path) -> None:
@@ -452,18 +455,28 @@ def test_readme_says_what_a_sustained_run_lacks(root: Path) -> None:
     del run.loads["replicas"]
     run.loads["many"].turns[RIVVEN] = []
     run.loads["backlog"].seconds = 30
-    run.loads["latency"].turns[KAFKA][0].figures["p99"] = 0
+    run.loads["steady"].turns[KAFKA_SYNCED][0].figures["p99"] = 0
     run.machine["engine"] = "unoptimized"
     readme = readme_of(run, root)
     assert "a part of `many replicas`" in readme and "3 x 30 s for `backlog`" in readme
-    assert "without optimization" in readme and "| 3 | < 1 | 4 (0.75) |" in readme
+    assert "without optimization" in readme and "| 3 | 2 (**1.50**) | < 1 |" in readme
 
 
 def test_readme_names_a_side_that_did_not_keep_up(root: Path) -> None:
     run = sustained_results()
     for side, share in {RIVVEN: 99, KAFKA_SYNCED: 60}.items():
         run.loads["steady"].turns[side][0].figures["kept_up"] = share
-    assert re.findall(r"\*(.*?)\* reached only (\d+)", readme_of(run, root)) == [(KAFKA_SYNCED, "60")]
+    [row] = [line for line in readme_of(run, root).splitlines() if "fell behind" in line]
+    assert row.endswith(
+        "retention: p99 latency, ms | lower | 3 | 2 (**1.50**) | fell behind the offered rate |"
+    )
+
+
+def test_turn_with_much_steal_time_is_repeated(root: Path) -> None:
+    steals, run = iter([9, 5, 9, 9, 8]), sustained_run.Run({})
+    turns = {RIVVEN: lambda _: sustained_run.Turn({"steal": next(steals)})}
+    sustained.Rounds(run, root, lambda: None, rounds=2).take_rounds("flat", [RIVVEN], turns, print)
+    assert run.loads["flat"].values(RIVVEN, "steal") == [5, 8]
 
 
 def test_sustained_run_is_continued_only_at_its_commit(root: Path) -> None:
