@@ -81,8 +81,8 @@ def test_every_code_block_of_the_production_page_is_run_by_a_test():
 def test_production_page_sets_up_one_node_whose_copied_disks_restore(tmp_path):
     required("kcat")
     installs_once = "$ sudo sh rivven-setup/node-1/install.sh  # exits with 1\n... already exists...\n...\n"
-    [(_, copy)] = blocks(ROOT / "docs/operate/backup.md", "Back up an encrypted broker")
-    [(_, restore)] = blocks(ROOT / "docs/operate/backup.md", "Restore an encrypted broker")
+    [(_, copy)] = blocks(ROOT / "docs/operate/backup.md", "Copy an encrypted broker's disks")
+    [(_, restore)] = blocks(ROOT / "docs/operate/backup.md", "Restore an encrypted broker's disks")
     with Sandbox(tmp_path, OPERATOR) as sandbox:
         sandbox.run(SERVER, install_lines())
         sandbox.types(

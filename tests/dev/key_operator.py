@@ -8,7 +8,7 @@ from pathlib import Path
 
 from tests.dev.forking import forking_rivven
 from tests.dev.runbook import Operator, blocks
-from tests.dev.transcript import parse_steps
+from tests.dev.transcript import parse_steps, strip_output
 from tests.shipped.on_disk import holding
 
 ROOT = Path(__file__).parents[2]
@@ -22,6 +22,13 @@ BACKUP_PLACES = ("data-backup", "key-backup", "keyring-backup")
 def scripts_below(page: Path, heading: str) -> list[str]:
     """The blocks of commands below a heading, with or without their output."""
     return [text for language, text in blocks(page, heading) if language in ("sh", "console")]
+
+
+def disk_copy_scripts() -> tuple[str, str]:
+    """The backup guide's commands that copy an encrypted broker's disks, and those that restore them."""
+    [back_up] = scripts_below(DOCS / "operate/backup.md", "Copy an encrypted broker's disks")
+    [put_back] = scripts_below(DOCS / "operate/backup.md", "Restore an encrypted broker's disks")
+    return back_up, strip_output(put_back)
 
 
 class KeyOperator(Operator):

@@ -13,7 +13,6 @@ from tests.dev.runbook import blocks
 from tests.dev.transcript import strip_output
 
 GUIDE = ROOT / "docs/operate/backup.md"
-RUNBOOKS = ROOT / "docs/secure/encryption-runbooks.md"
 FILES = (
     "var/lib/rivven/data/partitions/0.log",
     "var/lib/rivven/data/encryption.key",
@@ -46,7 +45,7 @@ def contents(folder):
 
 
 def test_second_plain_backup_replaces_the_first_and_a_failure_destroys_nothing(tmp_path):
-    back_up, restore = scripts(GUIDE, "Back up and restore")
+    back_up, restore = scripts(GUIDE, "Copy and restore the disks")
     fill(tmp_path, ["data/removed"], "first")
     assert not succeeds(tmp_path, restore) and contents(tmp_path / "data") == {"removed": "first"}
     assert succeeds(tmp_path, back_up)
@@ -60,38 +59,24 @@ def test_second_plain_backup_replaces_the_first_and_a_failure_destroys_nothing(t
         assert succeeds(tmp_path, restore) and contents(tmp_path / "data") == {"added": "second"}
 
 
-def encrypted_backups():
-    runbook = scripts(RUNBOOKS, "Runbook: restore a backup")
-    return {
-        "guide": scripts(GUIDE, "Back up an encrypted broker"),
-        "runbook": runbook[:2],
-    }
-
-
-def encrypted_restores():
-    runbook = scripts(RUNBOOKS, "Runbook: restore a backup")
-    return {"guide": scripts(GUIDE, "Restore an encrypted broker"), "runbook": runbook[2:4]}
-
-
 @pytest.mark.medium
-@pytest.mark.parametrize("restored_by", ["guide", "runbook"])
-@pytest.mark.parametrize("second", ["guide", "runbook"])
-def test_every_encrypted_recipe_replaces_the_last_backup_only_with_a_whole_one(tmp_path, second, restored_by):
+def test_encrypted_recipe_replaces_the_last_backup_only_with_a_whole_one(tmp_path):
+    [back_up] = scripts(GUIDE, "Copy an encrypted broker's disks")
+    [restore] = scripts(GUIDE, "Restore an encrypted broker's disks")
     for place in ("data-backup", "key-backup", "keyring-backup"):
         (tmp_path / "mnt" / place).mkdir(parents=True)
-    for recipe, text in (("guide", "first"), (second, "second")):
+    for text in ("first", "second"):
         fill(tmp_path, [*FILES, "etc/rivven/rivven.yaml"], text)
-        assert all(succeeds(tmp_path, script) for script in encrypted_backups()[recipe])
+        assert succeeds(tmp_path, back_up)
     expected = contents(tmp_path / "var")
 
     fill(tmp_path, FILES, "third")
     shutil.rmtree(tmp_path / "var/lib/rivven-keys")
-    assert not any(succeeds(tmp_path, script) for script in encrypted_backups()[second])
-    restore = encrypted_restores()[restored_by]
-    succeeds(tmp_path, restore[0])
+    assert not succeeds(tmp_path, back_up)
+    succeeds(tmp_path, restore)
     assert set(contents(tmp_path / "var").values()) == {"third"}, "a restore mixes no files into others"
 
     for folder in ("rivven/data", "rivven-keys"):
         shutil.rmtree(tmp_path / "var/lib" / folder)
-    assert all(succeeds(tmp_path, script) for script in restore)
+    assert succeeds(tmp_path, restore)
     assert contents(tmp_path / "var") == expected

@@ -11,7 +11,7 @@ from pathlib import Path
 import pytest
 import yaml
 
-from tests.dev.key_operator import DOCS, GUIDE, MARKER, RUNBOOKS, KeyOperator
+from tests.dev.key_operator import DOCS, GUIDE, MARKER, RUNBOOKS, KeyOperator, disk_copy_scripts
 from tests.dev.runbook import blocks
 from tests.dev.transcript import parse_steps
 from tests.shipped.broker import RIVVEN
@@ -47,7 +47,7 @@ def configuration(heading: str) -> str:
 
 
 def test_every_code_block_of_the_encryption_guide_is_run_by_a_test() -> None:
-    expected = {FIRST: 4, ROTATE: 5, LOSE: 4, VAULT: 3, RESTORE: 5, SHRED: 6, PASSPHRASE: 4}
+    expected = {FIRST: 4, ROTATE: 5, LOSE: 4, VAULT: 3, RESTORE: 1, SHRED: 6, PASSPHRASE: 4}
     counts = {heading: len(scripts(heading)) for heading in expected}
     assert counts == expected
     pages = "".join(page.read_text() for page in (GUIDE, RUNBOOKS, *(DOCS / name for name in UNTYPED)))
@@ -158,18 +158,20 @@ def test_passphrase_runbook_works_as_written(encrypted: KeyOperator) -> None:
 
 def test_encrypted_backup_restore_runbook_works_as_written(encrypted: KeyOperator) -> None:
     encrypted.stops()
-    back_up, back_up_keyring, put_back, put_back_keyring, read = scripts(RESTORE)
+    back_up, put_back = disk_copy_scripts()
+    [read] = scripts(RESTORE)
     for _ in range(2):
-        encrypted.types(back_up + back_up_keyring)
+        encrypted.types(back_up)
     places = encrypted.directory / "mounts"
     for archive in ("data-backup/data.tar", "key-backup/key-store.tar"):
         with tarfile.open(places / archive) as packed:
             assert not {Path(name).name for name in packed.getnames()} & {"keyring", "encryption.key"}
     assert [file.name for file in (places / "keyring-backup").iterdir()] == ["keyring"]
     assert all(file.stat().st_mode & 0o077 == 0 for file in places.glob("*/*"))
-    assert "exists" in encrypted.types(put_back, code=1), "a restore overwrites no data and no keys"
+    unpack = put_back.partition("rivven log verify")[0]
+    assert str(encrypted.data) in encrypted.types(unpack, code=1), "a restore overwrites no data and no keys"
     encrypted.loses_data_and_keys()
-    encrypted.types(put_back + put_back_keyring)
+    encrypted.types(put_back)
     start, consume = read.strip().splitlines()
     encrypted.serves(start)
     assert encrypted.types(consume) == f"{MARKER}\n"
@@ -177,7 +179,7 @@ def test_encrypted_backup_restore_runbook_works_as_written(encrypted: KeyOperato
 
     for missing in ("data-keys/keyring", "data-keys", "data/encryption.key"):
         encrypted.loses_data_and_keys()
-        encrypted.types(put_back + put_back_keyring)
+        encrypted.types(put_back)
         away = encrypted.directory / missing
         shutil.rmtree(away) if away.is_dir() else away.unlink()
         said = encrypted.types("rivven server --config /etc/rivven/rivven.yaml", code=KEYS_FAILED)
@@ -189,8 +191,9 @@ def test_topic_shredding_runbook_works_as_written(encrypted: KeyOperator) -> Non
     encrypted.asks("topic create applicants")
     encrypted.asks("produce applicants 'forget me'")
     encrypted.stops()
-    keep, keep_keyring, put_back, put_back_keyring, read = scripts(RESTORE)
-    encrypted.types(keep + keep_keyring)
+    keep, put_back = disk_copy_scripts()
+    [read] = scripts(RESTORE)
+    encrypted.types(keep)
     start, consume = read.strip().splitlines()
     encrypted.serves(start)
     look, shred, certificate, without_rivven, back_up, back_up_keyring = scripts(SHRED)
@@ -208,7 +211,7 @@ def test_topic_shredding_runbook_works_as_written(encrypted: KeyOperator) -> Non
 
     # Data from before, keys from after: everything else is there again.
     encrypted.loses_data_and_keys()
-    encrypted.types(put_back + put_back_keyring)
+    encrypted.types(put_back)
     encrypted.serves(start)
     assert encrypted.types(consume) == f"{MARKER}\n"
     # By its path, because a forked `rivven` would not get the signal of `timeout`.

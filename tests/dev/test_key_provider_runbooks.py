@@ -7,7 +7,15 @@ import yaml
 
 from rivven_cli.exits import Exit
 from tests.conformance.key_sites import running_openbao
-from tests.dev.key_operator import DOCS, GUIDE, MARKER, RUNBOOKS, KeyOperator, scripts_below
+from tests.dev.key_operator import (
+    DOCS,
+    GUIDE,
+    MARKER,
+    RUNBOOKS,
+    KeyOperator,
+    disk_copy_scripts,
+    scripts_below,
+)
 from tests.dev.runbook import blocks
 from tests.dev.transcript import strip_output
 
@@ -64,7 +72,10 @@ def test_runbooks_for_rotation_backup_and_shredding_work_with_vault(keeper, bao)
     for script in scripts_below(RUNBOOKS, "Runbook: rotate keys"):
         keeper.types(strip_output(script))  # The page shows a keyring's output.
     keeper.stops()
-    back_up, _, put_back, _, _ = scripts_below(RUNBOOKS, "Runbook: restore a backup")
+    back_up, put_back = (
+        "".join(line for line in script.splitlines(keepends=True) if "/mnt/keyring-backup" not in line)
+        for script in disk_copy_scripts()
+    )
     keeper.types(back_up)
     keeper.starts()
     *shredding, _keyring_only = scripts_below(RUNBOOKS, "Runbook: shred for a GDPR request")

@@ -92,7 +92,7 @@ def test_bridge_guide_leads_from_the_consent_to_the_promotion(reader, tmp_path):
 
 
 def test_documented_backup_restore_brings_back_only_the_earlier_records(tmp_path):
-    back_up, restore = section("operate/backup.md", "Back up and restore")
+    back_up, restore = section("operate/backup.md", "Copy and restore the disks")
     broker = dev_broker(tmp_path)
     with broker:
         somebody = Stranger(broker)
@@ -134,13 +134,13 @@ def test_encrypted_backup_keeps_its_three_parts_apart_and_restores_the_broker(tm
     with broker:
         Terminal(broker)("topic create customers --partitions 1")
         Terminal(broker)("produce customers Ann")
-    follows("Back up an encrypted broker")
+    follows("Copy an encrypted broker's disks")
     assert find_places_with("metadata.journal") == ["data-backup"]
     assert find_places_with("encryption.key") == find_places_with("rivven.yaml") == ["key-backup"]
     assert find_places_with("keyring") == ["keyring-backup"]
     for directory in (operator.data, keys, operator.etc):
         shutil.rmtree(directory)
-    follows("Restore an encrypted broker")
+    follows("Restore an encrypted broker's disks")
     with broker:
         assert Terminal(broker)("consume customers --from-beginning --exit-at-end").out == "Ann\n"
 

@@ -71,7 +71,7 @@ def test_copy_serves_its_own_records_and_reaches_nothing_of_production(tmp_path)
             near.create("orders")
             produce(production.connection(), "orders", ORDERS)
             wait_for_backup(production)
-        follow_the_manual("Back up an encrypted broker", production, rehearsal, tmp_path)
+        follow_the_manual("Copy an encrypted broker's disks", production, rehearsal, tmp_path)
 
         with production.unharmed():
             produce(production.connection(), "orders", [b"later in production"])
