@@ -21,7 +21,7 @@ from pathlib import Path
 
 from benches.harness import loads, measures, results
 from benches.harness.checkouts import OURS, ROOT, candidate_of, on_python
-from benches.harness.report import Report
+from benches.harness.report import Report, machine, run_of
 from benches.scenarios import aged, cloud, endurance, flat_endurance, kafka, memory, start
 from benches.scenarios.catalogue import Scenarios
 
@@ -56,7 +56,7 @@ def main() -> None:
     names, end = given.scenario or list(DEFAULT_RUN), time.monotonic() + RUN_SECONDS_MAX
     report = results.read(ROOT) if given.update else Report("make bench")
     if given.update:
-        report.note_later_run(" ".join(given.rows or names))
+        report.run = run_of(_command(given), machine())
     if not given.scenario:
         _check_setting(report)
     for name in names:
@@ -77,6 +77,14 @@ def main() -> None:
     if given.print_only:
         print(results.document(report))
     sys.exit(f"incomplete: {', '.join(report.incomplete)}" if report.incomplete else 0)
+
+
+def _command(given: argparse.Namespace) -> str:
+    """The command that measures the same again."""
+    words = ["python -m benches", *given.scenario]
+    words += ["--rows", *given.rows] if given.rows else []
+    words += [f"--{name} {value:g}" for name in ("seconds", "rounds") if (value := getattr(given, name))]
+    return " ".join(words)
 
 
 def _check_setting(report: Report) -> None:
@@ -181,8 +189,8 @@ def _arguments() -> argparse.Namespace:
         given.loads = loads.select(given.rows) if given.rows else loads.DEFAULT_LOADS
     except ValueError as error:
         parser.error(str(error))
-    if given.update and (given.alone or not given.scenario):
-        parser.error("--update needs the names of scenarios, and does not take --alone")
+    if given.update and (given.alone or given.beside or not given.scenario):
+        parser.error("--update needs the names of scenarios, and takes neither --alone nor --beside")
     if given.beside and not set(given.scenario or DEFAULT_RUN) <= set(BESIDE_A_COMMIT):
         parser.error(f"--beside is for these scenarios: {', '.join(BESIDE_A_COMMIT)}")
     if unknown := set(given.scenario) - set(NAMES):

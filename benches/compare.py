@@ -19,7 +19,7 @@ from itertools import product
 from operator import attrgetter
 from pathlib import Path
 
-from benches.harness import measures, results
+from benches.harness import measures
 from benches.harness.brokers import Rivven
 from benches.harness.checkouts import ROOT, Candidate, candidate_of
 from benches.harness.comparisons import RIVVEN, Sample, verdict
@@ -126,16 +126,6 @@ def started(candidate: Candidate, directory: Path) -> Iterator[Rivven]:
             yield broker
 
 
-def _save(report: Report) -> None:
-    saved = results.read(ROOT)
-    saved.sections |= report.sections
-    for note in report.notes:
-        saved.note(note)
-    for group in report.sections:
-        saved.note_later_run(group)
-    results.write(saved, ROOT)
-
-
 def main() -> None:
     """Print the comparison. Exits with 1 if a row is slower."""
     parser = argparse.ArgumentParser(prog="python -m benches.compare", description=__doc__)
@@ -143,7 +133,6 @@ def main() -> None:
     parser.add_argument("new", nargs="?", default=str(ROOT), help="the same; by default this checkout")
     parser.add_argument("--rows", nargs="+", default=ROWS, help="the loads, such as fetch-12 or parked")
     parser.add_argument("--pairs", type=int, default=PAIRS, help="how often each broker runs")
-    parser.add_argument("--update", action="store_true", help="put the table into the saved results")
     given = parser.parse_args()
     if given.pairs < 2:
         parser.error("a spread needs at least 2 pairs")
@@ -160,8 +149,6 @@ def main() -> None:
                 report.note(f"comparison: {candidate.name} runs without compiled record checks")
         rows = "each kind of load" if given.rows is ROWS else ", ".join(given.rows)
         slower = compare(report, f"beside {base.name}: {rows}", base, new, given.pairs, given.rows)
-    if given.update:
-        _save(report)
     sys.exit(1 if slower else 0)
 
 

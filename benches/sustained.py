@@ -41,7 +41,7 @@ def main() -> None:
         try:
             rounds.measure(rows)
         finally:
-            print("", *sustained_pages.details(run), sep="\n\n", flush=True)
+            print("", *sustained_pages.details(run, with_commits=True), sep="\n\n", flush=True)
             if given.update:
                 results.write(results.read(ROOT), ROOT)
     if lacking := run.lacking(rows):

@@ -60,6 +60,8 @@ class Comparison:
     """Per cent of the requests that took the fast path, by side and API."""
     device_limits: list[float] = field(default_factory=list)
     """The rate at which the device alone synced the load's bytes, in each round."""
+    run: str = ""
+    """See `Report.run`."""
 
     def median(self, side: str, figure: str) -> float:
         return median(getattr(sample, figure) for sample in self.samples[side])

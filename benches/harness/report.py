@@ -9,7 +9,7 @@ import platform
 import shutil
 import subprocess
 import sys
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from dataclasses import dataclass
 from pathlib import Path
 
@@ -17,7 +17,6 @@ import confluent_kafka
 
 from benches.harness.comparisons import Comparison, is_worse
 
-LATER_RUN = "is from a later run"
 _COMPARISONS = {"<": operator.lt, "<=": operator.le, ">=": operator.ge}
 _LOAD_AT_START = os.getloadavg()[0]  # above 0.5 other work disturbs the numbers, latencies and stalls most
 
@@ -33,6 +32,8 @@ class Row:
     unit: str
     target: str = ""
     """A comparison and a number, such as `<= 5`."""
+    run: str = ""
+    """See `Report.run`."""
 
     @property
     def verdict(self) -> str:
@@ -53,21 +54,25 @@ class Report:
         self.sections: dict[str, str] = {}
         self.incomplete: list[str] = []
         """The scenarios and rows that failed, or have not run to their end."""
+        self.run = ""
+        """The `run_of` that new figures get. It is empty for the run of `command` on `machine`."""
+        self.section_runs: dict[str, str] = {}
 
     def section(self, group: str, text: str) -> None:
         """A group that brings its own Markdown."""
-        self.sections[group] = text
+        self.sections[group], self.section_runs[group] = text, self.run
         print(f"\n{text}\n", flush=True)
         self.changed()
 
     def add(self, group: str, broker: str, case: str, value: float, unit: str, target: str = "") -> None:
-        row = Row(group, broker, case, value, unit, target)
+        row = Row(group, broker, case, value, unit, target, self.run)
         self.rows = [old for old in self.rows if (old.group, old.broker, old.case) != (group, broker, case)]
         self.rows.append(row)
         print(f"{group:22} {broker:16} {case:58} {number(value):>10} {unit:9} {row.verdict}", flush=True)
         self.changed()
 
     def compared(self, comparison: Comparison) -> None:
+        comparison.run = self.run
         self.comparisons[comparison.name] = comparison
         self.changed()
 
@@ -83,18 +88,17 @@ class Report:
             print(f"note: {text}", flush=True)
             self.changed()
 
-    def note_later_run(self, names: str) -> None:
-        """Say that this process has measured these parts of a saved run again."""
-        said = f"`{names}` {LATER_RUN}: "
-        self.notes = [note for note in self.notes if not note.startswith(said)]
-        self.note(said + "{date}, commit {commit}, on Python {python} and {processor}".format_map(machine()))
-
     def groups(self) -> dict[str, str]:
         """The Markdown of each group."""
         return {
             group: _table_of([row for row in self.rows if row.group == group])
             for group in dict.fromkeys(row.group for row in self.rows)
         } | self.sections
+
+
+def run_of(command: str, facts: Mapping[str, str]) -> str:
+    """What stands below a table. The facts are those of `machine`."""
+    return f"`{command}` at commit {facts['commit']}, with Python {facts['python']} on {facts['processor']}"
 
 
 def _table_of(rows: list[Row]) -> str:

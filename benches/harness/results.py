@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import json
 import re
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import asdict
 from pathlib import Path
 from statistics import median
@@ -24,8 +24,7 @@ from benches.harness.comparisons import (
 )
 from benches.harness.loads import IN_SHORT, LOADS, NARROW, USUAL, WIDE, Load
 from benches.harness.plot import Point, plot
-from benches.harness.profiles import ALONE, LIBRARIES, WITH_CALLEES
-from benches.harness.report import LATER_RUN, Report, Row, marked, number, table
+from benches.harness.report import Report, Row, marked, number, run_of, table
 
 SAVED, PLOT = "benches/results.json", "benches/delay.svg"
 README, RESULTS, SIZING = "README.md", "benches/RESULTS.md", "docs/operate/speed.md"
@@ -35,14 +34,14 @@ FIGURES = re.compile(
     r"(?<=<!-- `make bench` writes from here\. -->\n).*?(?=<!-- Up to here\. -->)", re.DOTALL
 )
 MACHINE = (
-    "The run is from {date}, commit {commit}. The machine has {processor} and {memory}, with "
-    "{system} and Python {python}. Its load average was {load average at the start} at the start."
+    "`{command}` ran at {date}, on a machine with {memory} and {system}."
+    " Its load average was {load average at the start} at the start."
 )
 FIGURE_NAMES = {"rate": "throughput", "cost": "CPU time", "p50": "latency", "p99": "latency"}
-SHARES_SHOWN = {LIBRARIES: 4, WITH_CALLEES: 10, ALONE: 6}
 FAST_PATH_APIS, FAST_PATH_USUAL = ("Produce", "Fetch"), 98
 START, FIRST_RECORD, IDLE_MEMORY = "start", ("to the first accepted produce", "s"), ("idle memory", "MB")
 """The group, and the cases with their units, that the first table shows too."""
+START_TITLES = {FIRST_RECORD: "from the start to the first record", IDLE_MEMORY: "idle memory"}
 FALLEN_BEHIND_US = 100_000
 BETTER = "better is"
 LOADS_EXPLAINED = (
@@ -97,6 +96,7 @@ def write(report: Report, root: Path) -> None:
         "comparisons": [asdict(each) for each in report.comparisons.values()],
         "rows": [asdict(row) for row in report.rows],
         "sections": report.sections,
+        "section_runs": report.section_runs,
         "notes": report.notes,
     }
     (root / SAVED).write_text(_json(everything) + "\n")
@@ -124,7 +124,7 @@ def read(root: Path) -> Report:
     vars(report).update(saved, rows=[Row(**row) for row in saved["rows"]], comparisons={})
     for each in saved["comparisons"]:
         samples = {side: [Sample(**turn) for turn in turns] for side, turns in each["samples"].items()}
-        report.compared(Comparison(**each | {"samples": samples}))
+        report.comparisons[each["name"]] = Comparison(**each | {"samples": samples})
     return report
 
 
@@ -146,18 +146,17 @@ def document(report: Report, sustained: sustained_run.Run | None = None) -> str:
     """The generated part of `RESULTS.md`. It opens with the sustained loads, if they were measured."""
     found = _found(report)
     groups = {
-        "targets": _targets(found),
-        "spread of the short turns": _first_spreads(found),
-        "more beside Kafka": _other_figures(found)
+        "spread of the short turns": _with_runs(report, _first_spreads(found)),
+        "more beside Kafka": _with_runs(report, _other_figures(found))
         + [f"![Delay against rate]({Path(PLOT).name})"] * bool(_curves(found)),
         "partitions without news": _widening(report),
-        "beside a Kafka that syncs": _beside_synced_kafka(found),
-        "with encryption at rest": _encrypted(found),
-        **{group: [text] for group, text in report.groups().items()},
-        "other commits and Pythons": _guests(found),
-        "requests on the fast path": _fast_paths(found),
-        "what shared the cores": _cores(found),
-        "where Rivven's time goes": _profiles(found),
+        "beside a Kafka that syncs": _with_runs(report, _beside_synced_kafka(found)),
+        "with encryption at rest": _with_runs(report, _encrypted(found)),
+        **{group: [text, _runs_of_group(report, group)] for group, text in report.groups().items()},
+        "other Pythons": _with_runs(report, _other_pythons(found)),
+        "requests on the fast path": _with_runs(report, _fast_paths(found)),
+        "what shared the cores": _with_runs(report, _cores(found)),
+        "where Rivven's time goes": _limits(found),
         "notes": ["\n".join(f"- {note}" for note in report.notes)] if report.notes else [],
     }
     opening = _first_screen(report)
@@ -169,11 +168,43 @@ def document(report: Report, sustained: sustained_run.Run | None = None) -> str:
     parts.append(" | ".join(map(_link, [*sections, "Method", "Single scenarios"])))
     parts.append(
         f"`{report.command}` writes this page down to Method; edit only from there on."
-        " [results.json](results.json) has every turn."
+        " [results.json](results.json) has every turn, and the profiles."
     )
     for heading, texts in sections.items():
         parts += [f"## {heading}", *texts]
     return "\n\n".join(parts)
+
+
+def _measured_by(report: Report, parts: Iterable[tuple[str, str]]) -> str:
+    """Names the runs of a table, from the title and the run of each of its parts."""
+    titles: dict[str, list[str]] = {}
+    for title, run in dict.fromkeys(parts):
+        titles.setdefault(run, []).append(f"*{title}*")
+    usual, *others = sorted(titles, key=lambda run: (run != "", -len(titles[run])))
+    named = {run: run or run_of(report.command, report.machine) for run in titles}
+    lines = [f"- {', '.join(titles[run])}: {named[run]}." for run in others]
+    if lines:
+        return "\n".join([f"Measured by {named[usual]}, except for these:", "", *lines])
+    return f"Measured by {named[usual]}."
+
+
+def _with_runs(report: Report, parts: list[str]) -> list[str]:
+    """Adds the runs of the loads and the start-up figures that begin a row in these parts."""
+    text = "\n".join(parts)
+    runs = [(load.title, each.run) for load, each in _found(report)]
+    for (case, unit), title in START_TITLES.items():
+        runs += [
+            (f"{title}, {unit}", row.run) for row in report.rows if (row.group, row.case) == (START, case)
+        ]
+    shown = [(title, run) for title, run in runs if f"\n| {title}: " in text or f"\n| {title} |" in text]
+    return [*parts, _measured_by(report, shown)] if shown else parts
+
+
+def _runs_of_group(report: Report, group: str) -> str:
+    if group in report.sections:
+        return _measured_by(report, [(group, report.section_runs[group])])
+    rows = (row for row in report.rows if row.group == group)
+    return _measured_by(report, [(row.case.partition(": ")[0], row.run) for row in rows])
 
 
 def _link(heading: str) -> str:
@@ -182,12 +213,13 @@ def _link(heading: str) -> str:
 
 
 def _first_screen(report: Report) -> list[str]:
-    found, parts = _found(report), _headlines(report)
+    found, parts = _found(report), _with_runs(report, _headlines(report))
     if "kafka" in report.machine:
         parts.insert(0, LOADS_EXPLAINED)
-    said = [MACHINE.format_map(report.machine)] if found or report.groups() else []
-    if any(LATER_RUN in note for note in report.notes):
-        said.append("Some rows are from [later runs](#notes). Compare figures only within a row.")
+    said = []
+    if found or report.groups():
+        said.append(MACHINE.format_map(report.machine | {"command": report.command}))
+        said.append("Machines differ, so compare figures only within a row.")
     if "kafka" in report.machine:
         clients = "The clients are {client}, and Kafka's Java client. Rivven's TLS ran on `{tls engine}`."
         said.append(clients.format_map(report.machine))
@@ -259,8 +291,7 @@ def _start_rows(report: Report) -> list[list[str]]:
     """A figure is shown only beside Kafka's. The broker has its defaults, so it syncs."""
     values = {(row.broker, row.case): row.value for row in report.rows if row.group == START}
     rows = []
-    titles = {FIRST_RECORD: "from the start to the first record", IDLE_MEMORY: "idle memory"}
-    for (case, unit), title in titles.items():
+    for (case, unit), title in START_TITLES.items():
         if (KAFKA, case) in values:
             ours, theirs = values[RIVVEN, case], values[KAFKA, case]
             cell = f"{number(ours)} ({marked(ours / theirs, 'cost')})"
@@ -388,24 +419,6 @@ def _encrypted(found: Found) -> list[str]:
     return [table(head, rows)] if rows else []
 
 
-def _targets(found: Found) -> list[str]:
-    rows = [
-        [
-            _title(load, target.figure),
-            _label(target.side),
-            _label(target.peer),
-            number(ratio),
-            f"{'>=' if target.figure == 'rate' else '<='} {target.bound:g}"
-            + ("" if target.met(ratio) else ", **missed**"),
-            f"{_spread(each, target.side, target.peer, target.figure)} in {_rounds(each)}",
-        ]
-        for load, each in found
-        for target, ratio in each.judged(load.targets)
-    ]
-    head = ["work", "of", "as a multiple of", "ratio", "target", "single rounds"]
-    return [table(head, rows)] if rows else []
-
-
 def _widening(report: Report) -> list[str]:
     if not {NARROW, WIDE} <= set(report.comparisons):
         return []
@@ -413,7 +426,10 @@ def _widening(report: Report) -> list[str]:
     unsynced, synced = (many.median(side, "cost") / few.median(side, "cost") for side in (RIVVEN, SYNCED))
     return [
         f"At 200 records a second, 1,000 partitions cost Rivven {unsynced:.2f} times the processor time of"
-        f" 10 partitions without syncs, and {synced:.2f} times with them."
+        f" 10 partitions without syncs, and {synced:.2f} times with them.",
+        _measured_by(
+            report, [(load.title, each.run) for load, each in _found(report) if each in (few, many)]
+        ),
     ]
 
 
@@ -456,8 +472,7 @@ def _fast_paths(found: Found) -> list[str]:
     return [f"{said}."] if counted else []
 
 
-def _guests(found: Found) -> list[str]:
-    """The sides that `--beside` and another Python add."""
+def _other_pythons(found: Found) -> list[str]:
     rows = [
         [
             _title(load, figure),
@@ -469,31 +484,15 @@ def _guests(found: Found) -> list[str]:
         for load, each in found
         for figure in load.figures
         for side in each.samples
-        if side not in load.sides
+        if side.startswith("Python ")
     ]
     head = ["work", "of", "figure", "Rivven's as a multiple of that", "ratio to Kafka without syncs"]
     return [table(head, rows)] if rows else []
 
 
-def _profiles(found: Found) -> list[str]:
-    rows, kinds = [], set()
-    for load, each in found:
-        for side in each.profiles:
-            rows.append([load.title, _label(side), *_profile_cells(each, side)])
-            kinds.add("live" if load.traffic else load.title)
+def _limits(found: Found) -> list[str]:
+    kinds = {"live" if load.traffic else load.title for load, _ in found}
     limits = [
         f"- **{kind}:** {text}" for kind, text in LIMITS.items() if any(k.startswith(kind) for k in kinds)
     ]
-    said = "Shares of the processor time in per cent."
-    parts = [said, table(["work", "of", *SHARES_SHOWN], rows), "\n".join(limits)]
-    return [part for part in parts if part] if rows else []
-
-
-def _profile_cells(each: Comparison, side: str) -> list[str]:
-    return [_shares(each.profiles[side][kind], count) for kind, count in SHARES_SHOWN.items()]
-
-
-def _shares(shares: dict[str, float], count: int) -> str:
-    return ", ".join(
-        f"`{name.partition(' (')[0]}` {share:.0f}" for name, share in list(shares.items())[:count]
-    )
+    return ["\n".join(limits)] if limits else []

@@ -3,10 +3,11 @@
 from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
+from dataclasses import replace
 from statistics import median
 
 from benches.harness.comparisons import KAFKA, KAFKA_SYNCED, RIVVEN, is_worse
-from benches.harness.report import marked, number, table
+from benches.harness.report import marked, number, run_of, table
 from benches.harness.sustained_loads import BY_NAME, LARGE_BATCHES, LONG_LINGER, START
 from benches.harness.sustained_run import ROUNDS, SECONDS, TWO_PROCESSES, WARM_JIT_PERCENT, Measured, Run
 
@@ -30,6 +31,7 @@ FIGURES = {
     "start": "time to the first record, s",
     "idle_memory": "idle memory, MB",
 }
+SIDES = (RIVVEN, KAFKA, KAFKA_SYNCED, TWO_PROCESSES)
 COMPARED = ("rate", "p50", "p99", "cost", "memory", "start", "idle_memory")
 TITLES = {**{name: load.title for name, load in BY_NAME.items()}, START: "start-up"}
 HEADLINES = (
@@ -99,17 +101,21 @@ def headlines(run: Run) -> list[str]:
     ]
 
 
-def details(run: Run) -> list[str]:
+def details(run: Run, *, with_commits: bool = False) -> list[str]:
+    """Without `with_commits`, another commit that was measured appears only in the targets."""
     parts = [
+        f"Measured by {run_of('python -m benches.sustained', run.machine)}.",
         "A figure is the median of its rounds, with the least and the greatest in brackets."
         f" Kafka counts as warm where its JIT's share is below {WARM_JIT_PERCENT} %."
         " [Benchmarks](../docs/internals/benchmarks.md#sustained-loads) has the method,"
-        " and [sustained.json](sustained.json) every turn."
+        " and [sustained.json](sustained.json) every turn.",
     ]
     if targets := list(_targets(run)):
         parts.append(table(["figure", "measured", "target"], targets))
     for name, measured in _loads(run):
-        parts += [f"### `{name}`: {TITLES[name]}", _all_figures(measured), *_disk_use(measured)]
+        turns = {side: each for side, each in measured.turns.items() if with_commits or side in SIDES}
+        shown = replace(measured, turns=turns)
+        parts += [f"### `{name}`: {TITLES[name]}", _all_figures(shown), *_disk_use(shown)]
     return parts
 
 

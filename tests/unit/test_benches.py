@@ -47,10 +47,10 @@ from benches.harness.loads import (
     select,
 )
 from benches.harness.profiles import ALONE, LIBRARIES, LOOP, WITH_CALLEES, busiest
-from benches.harness.report import Report
+from benches.harness.report import Report, run_of
 from benches.harness.sides import Side
 from benches.harness.sustained_loads import BY_NAME, START
-from benches.harness.sustained_pages import BASELINE, FIGURES
+from benches.harness.sustained_pages import BASELINE, FIGURES, details
 from benches.scenarios import cloud, endurance, kafka, sustained
 from tests.architecture.wording import avoided
 from tools.site_links import anchors
@@ -280,18 +280,21 @@ def test_benchmark_manual_names_the_python_of_the_image() -> None:
     assert f"make bench PYTHON=python{image_python()} " in (ROOT / "docs/internals/benchmarks.md").read_text()
 
 
-def test_benchmark_target_is_shown_once_its_commit_was_measured_and_marked_if_missed(root: Path) -> None:
-    report = whole_run()
-    assert "## Targets" not in written(report, root)
-    samples, row = report.comparisons["web-20"].samples, f"| Rivven, synced | {BEFORE_PACING}, synced"
-    for seconds, judged in (8, "0.50 | <= 0.75 |"), (5, "0.80 | <= 0.75, **missed** | 0.80 to 0.80 in 3 |"):
-        samples[BEFORE_PACING + SYNCS] = [Sample(wall=1, broker=seconds, work=1e4, rate=100)] * 3
-        page = written(report, root)
-        assert f"{row} | {judged}" in page
-    assert f"µs/record | {BEFORE_PACING}, synced | 500 | 0.80 (0.80 to 0.80) | 2.50 (" in page
+def test_benchmark_page_leaves_other_commits_to_the_targets_of_the_sustained_loads(root: Path) -> None:
+    report, run = whole_run(), sustained_results()
+    report.comparisons["web-20"].samples[BEFORE_PACING + SYNCS] = [
+        Sample(wall=1, broker=8, work=1, rate=1)
+    ] * 3
+    run.save(root)
+    page = written(report, root)
+    assert BEFORE_PACING not in page
+    assert {"as a multiple of" in line for line in page.splitlines() if BASELINE in line} == {True}
+    assert f"| Rivven / {BASELINE} |" in "".join(details(run, with_commits=True))
 
 
-def test_benchmark_page_has_the_spreads_of_its_first_table_and_every_profile(root: Path) -> None:
+def test_benchmark_page_has_the_spreads_of_its_first_table_and_leaves_profiles_to_the_saved_run(
+    root: Path,
+) -> None:
     report = whole_run()
     for sample in report.comparisons[NARROW].samples[RIVVEN]:
         sample.broker = 0.5
@@ -299,8 +302,8 @@ def test_benchmark_page_has_the_spreads_of_its_first_table_and_every_profile(roo
     assert "5,000 records/s: latency, ms p50 | 0.50 (0.50 to 0.50) | 2.00 (2.00 to 2.00) | 3 |" in page
     assert "throughput, commits/s |  | 0.50 (0.50 to 0.50) | 3 |" in page
     assert "2.00 times the processor time of 10 partitions without syncs, and 1.00 times with them" in page
-    assert "| 100 partitions, 5,000 records/s | Rivven, synced | `append` 40 |" in page
-    assert "| 100 partitions, 5,000 records/s | Rivven, no sync | `append` 40 |" in page
+    assert "`append`" not in page
+    assert list(results.read(root).comparisons["live-100x5000"].profiles) == [RIVVEN, SYNCED]
     assert "- **live:**" in page
 
 
@@ -368,12 +371,24 @@ def test_failing_or_hanging_benchmark_scenario_is_marked_and_loses_no_results(ro
     assert "`dies hangs never`" in written(report, root)
 
 
-def test_benchmark_results_name_only_the_latest_run_of_an_updated_part() -> None:
-    report = Report("make bench")
-    report.notes = ["`web` is from a later run: long ago", "`cloud` is from a later run: long ago"]
-    report.note_later_run("web")
-    assert [note.split()[0] for note in report.notes] == ["`cloud`", "`web`"]
-    assert f"Python {platform.python_version()}" in report.notes[1]
+def test_benchmark_table_names_the_runs_of_its_own_rows(root: Path) -> None:
+    written(whole_run(), root)
+    for run in ("a replaced run", "another run"):
+        saved = results.read(root)
+        saved.run = run
+        saved.compared(saved.comparisons["web-20"])
+        saved.add("start", "Rivven", "idle memory", 79, "MB")
+        saved.add("start", "Kafka", "idle memory", 320, "MB")
+        saved.section("growth", "a table")
+        page = written(saved, root)
+    sections = dict(part.split("\n", 1) for part in page.split("\n## "))
+    first, usual = sections["# Measurements"], f"Measured by {run_of(saved.command, saved.machine)}"
+    assert "a replaced run" not in page
+    assert usual in first and "producers that wait*, *idle memory, MB*: another run." in first
+    assert usual in sections["Start"] and "- *idle memory*: another run." in sections["Start"]
+    assert f"{usual}." in sections["With encryption at rest"]
+    assert "Measured by another run." in sections["Growth"]
+    assert all("Measured by" in text for text in sections.values() if "\n| " in text)
 
 
 def test_benchmark_report_shows_only_the_latest_run_with_one_figure_per_cell(root: Path) -> None:
@@ -383,7 +398,7 @@ def test_benchmark_report_shows_only_the_latest_run_with_one_figure_per_cell(roo
         report.add(group, "Kafka", "idle", 370, "MB")
         report.add(group, "Rivven", "speed", 0.5, "times", ">= 1")
         text = written(report, root)
-    assert "Earlier" not in text and text.splitlines()[-3:] == [
+    assert "Earlier" not in text and text.splitlines()[-5:-2] == [
         "| idle | Rivven | 70.00 | MB | < 80 |",
         "|  | Kafka | 370 | MB |  |",
         "| speed | Rivven | 0.50 | times | >= 1, **missed** |",
