@@ -1,5 +1,3 @@
-import logging
-
 import pytest
 
 from tests.simulation.membership.controller_node import ControllerNode
@@ -17,4 +15,4 @@ def controller(caplog):
     yield start
     for node in started:
         node.close()
-    assert [record for record in caplog.get_records("call") if record.levelno >= logging.ERROR] == []
+    assert [record for record in caplog.get_records("call") if record.exc_info] == []

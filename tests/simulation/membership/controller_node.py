@@ -48,6 +48,7 @@ class ControllerNode(Controller):
     """Node 1, which leads. It also stands in for `MetadataLog` and its runner. Nodes 1 to 3 vote at first."""
 
     leads, leader, applied_index = True, 1, 0
+    wall_offset_ms = 0
     failing = False
     """Whether commands fail without an effect."""
 
@@ -85,7 +86,7 @@ class ControllerNode(Controller):
         return self.loop.now
 
     def now_ms(self):
-        return 1_800_000_000_000 + int(self.loop.now * 1000)
+        return 1_800_000_000_000 + self.wall_offset_ms + int(self.loop.now * 1000)
 
     expiry_ms = now_ms
 

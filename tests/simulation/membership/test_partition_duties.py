@@ -136,10 +136,31 @@ def test_planned_move_is_refused_if_the_operator_was_faster(controller, overtaki
 
 
 def test_drain_leaves_a_replica_that_no_node_can_take(controller):
-    node = controller()
-    [partition] = create(node, (1, 2, 3))
+    node = controller(4)
+    [partition] = create(node, (1, 2, 3, 4))
     node.do(DrainNode(3))
-    assert settled(node, partition) == {1, 2, 3}
+    assert settled(node, partition) == {1, 2, 3, 4}
+
+
+def test_move_onto_a_drained_node_is_redirected_although_sixteen_moves_run(controller):
+    node = controller(4)
+    create(node, (1, 2, 3), 16)
+    [filling] = create(node, (1, 2), name="filling")
+    node.do(Reassign(((filling, (1, 3)),)))
+    node.do(DrainNode(3))
+    node.wait(0.3)
+    assert 3 not in node.row(filling).target
+
+
+def test_internal_topic_loses_its_fitted_minimum_once_the_default_is_as_high(controller):
+    node = controller(5, voters=5)
+    [partition] = create(node, (1, 2, 3), name=GROUP_TOPIC)
+    settled(node, partition)
+    node.wait(0.5)
+    assert node.image.topics[GROUP_TOPIC].configs[MINIMUM] == "3"
+    node.machine.apply(BrokerConfigsChanged("", {MINIMUM: "4"}))
+    node.wait(0.3)
+    assert MINIMUM not in node.image.topics[GROUP_TOPIC].configs
 
 
 def test_internal_topic_follows_the_voters_and_drains_but_not_failures(controller):

@@ -1,11 +1,12 @@
 """When the controller fences a node, and how long a node may trust that it has not."""
 
 import asyncio
+from functools import partial
 
 import pytest
 from msgspec import msgpack
 
-from rivven.cluster.membership.heartbeats import HeartbeatAnswer
+from rivven.cluster.membership.heartbeats import HeartbeatAnswer, NodeHeartbeat
 from rivven.cluster.metadata.placement import FenceNode
 from rivven.cluster.peer_interfaces import Unreachable
 
@@ -13,6 +14,7 @@ from rivven.cluster.peer_interfaces import Unreachable
 def assert_fenced_between(node, fenced, earliest, latest):
     before = node.alive
     node.wait(earliest)
+    assert fenced in node.alive
     assert node.alive == before
     node.wait(latest - earliest)
     assert node.alive == before - {fenced}
@@ -30,11 +32,11 @@ def test_silent_leader_is_replaced_after_the_session_timeout(controller, setting
     assert len(node.commands(FenceNode)) == 1
 
 
-@pytest.mark.parametrize("beat", [{"applied": 0}, {"epoch": 0}], ids=["lagging", "earlier registration"])
-def test_heartbeat_renews_no_session_of_a_lagging_node_or_a_later_registration(controller, beat):
+@pytest.mark.parametrize("fields", [{"applied": 0}, {"epoch": 0}], ids=["lagging", "earlier registration"])
+def test_heartbeat_renews_no_session_of_a_lagging_node_or_a_later_registration(controller, fields):
     node = controller()
     node.wait(1)
-    node.beats[3] = beat
+    node.beats[3] = fields
     assert_fenced_between(node, 3, 4.7, 5.2)
     assert node.confirmed == {1: True, 2: True, 3: False}
 
@@ -157,3 +159,56 @@ def test_lease_needs_the_controller_and_a_majority_and_lasts_a_second_from_the_s
     assert node.heartbeats.leased == leased
     node.wait(0.2)
     assert not node.heartbeats.leased
+
+
+def confirmed_by_node_2(controller):
+    """Returns a node whose heartbeats another controller confirms, and a list of those heartbeats."""
+
+    async def call(voter, _call, request, _seconds):
+        sent.append(msgpack.decode(request[0], type=NodeHeartbeat))
+        return memoryview(msgpack.encode(HeartbeatAnswer(0, voter == node.leader, 1)))
+
+    node, sent = controller(), []
+    node.leads, node.leader = False, 2
+    vars(node.links).update(call=call, secret_ids=(), certificate_expiring=False)
+    return node, sent
+
+
+def beat(node, **options):
+    node.loop.call_soon(partial(node.heartbeats.send, node.node(1).epoch, 0, **options))
+    node.wait(0.1)
+
+
+@pytest.mark.parametrize("wall_ms", [1500, -1500], ids=["suspended", "set back"])
+def test_lease_ends_by_whichever_clock_is_first(controller, wall_ms):
+    node, _ = confirmed_by_node_2(controller)
+    beat(node)
+    assert node.heartbeats.leased
+    node.wall_offset_ms = wall_ms
+    node.wait(0 if wall_ms > 0 else 1)
+    assert not node.heartbeats.leased
+
+
+def test_answers_of_a_majority_do_not_extend_a_lease_that_the_controller_no_longer_confirms(controller):
+    node, _ = confirmed_by_node_2(controller)
+    beat(node)
+    node.leader = -1
+    for _ in range(11):
+        beat(node)
+    assert not node.heartbeats.leased
+
+
+def test_node_lets_its_session_end_while_its_disk_hangs_or_the_controller_cannot_connect_to_it(controller):
+    node, sent = confirmed_by_node_2(controller)
+    beat(node, renewing=False)
+    for _ in range(10):
+        beat(node)
+    node.stepped_at[2] = node.monotonic()
+    beat(node)
+    assert [each.applied >= 0 for each in sent[::2]] == [False, *[True] * 9, False, True]
+
+
+def test_fenced_node_gets_no_confirmation(controller):
+    node = controller()
+    node.fence(3)
+    assert not node.heartbeats._record_heartbeat(3, NodeHeartbeat(node.node(3).epoch, 0, 1000, 0, ()))

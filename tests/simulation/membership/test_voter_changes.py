@@ -78,6 +78,25 @@ def test_drained_controller_keeps_its_vote_and_hands_over_once_it_has_listened(c
     assert set(node.member.successors) == {3}
 
 
+def test_controller_does_not_demote_itself(controller):
+    node = controller(4)
+    node.do(DrainNode(1))
+    node.wait(0.3)
+    assert node.voters == {1, 2, 3, 4}
+
+
+def test_controller_hands_over_to_a_drained_voter_only_for_its_own_removal(controller):
+    node = controller()
+    node.do(DrainNode(2))
+    node.do(DrainNode(3))
+    node.beats[1] = FULL
+    node.wait(2.5)
+    assert node.member.successors == []
+    node.retiring_members.add(node.node(1).member)
+    node.wait(0.3)
+    assert node.member.successors
+
+
 def test_controller_hands_over_only_when_no_fence_is_under_way(controller):
     node = controller()
     node.do(DrainNode(1))

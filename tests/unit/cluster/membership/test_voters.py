@@ -19,6 +19,7 @@ from rivven.cluster.metadata.nodes import Node
         ("up replaced up", {1, 2, 3}, 3, {1, 3}),
         ("up replaced up", {1, 3}, 3, {1, 3}),
         ("drained up up up", {1, 2, 3}, 3, {2, 3, 4}),
+        ("drained down down up", {1, 2, 3}, 3, {1, 2, 3}),
         ("drained up", {1}, 3, {2}),
         ("up up", {1, 2, 3}, 3, {1}),
         ("up/a up/a up/b up/c", {1, 2, 3}, 3, {1, 3, 4}),
