@@ -53,7 +53,8 @@ KINDS = {
     "memory": "memory",
     "start": "start-up time",
 }
-KEPT_UP_PERCENT = 95
+KEPT_UP_PERCENT, QUEUED_MS = 95, 1000
+"""A broker has fallen behind if it took less of the offered rate, or if records waited that long."""
 FELL_BEHIND = "fell behind the offered rate"
 TUNING = {
     ("flat", RIVVEN): "the defaults: `batch.size=16384`, `linger.ms=5`",
@@ -169,7 +170,9 @@ def _ratio(measured: Measured, peer: str, figure: str) -> str:
 def _fell_behind(measured: Measured, side: str, figure: str) -> bool:
     """Whether this figure is a latency that shows only the queue in the producer."""
     share = measured.median(side, "kept_up")
-    return figure in ("p50", "p99") and share is not None and share < KEPT_UP_PERCENT
+    if figure not in ("p50", "p99") or share is None:
+        return False
+    return share < KEPT_UP_PERCENT or measured.median(side, "p99") >= QUEUED_MS
 
 
 def _headline(name: str, measured: Measured, figure: str) -> list[str]:

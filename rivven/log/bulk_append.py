@@ -11,18 +11,22 @@ A batch is usual if
 - it can be written now: no earlier batch of its log waits in the write queue, and no sync blocks the file;
 - its producer is not idempotent, or continues its sequence (`Producers.entry_after`).
 
-A pass has three steps. The first two alternate, batch by batch:
+A pass takes `BATCHES_AT_ONCE` batches through each step before the next one. That keeps a step's code in the
+processor's caches, which a system call or the cipher would otherwise evict for every batch.
 
-1. `_write` stamps and writes a usual batch, and notes it in its log.
-2. `_schedule_sync` arranges for its sync, if the topic is *strict* (flush.messages is 1). For a *relaxed*
-   topic, `_acknowledge` tells the log's listener at once.
-3. For a strict topic, the pass is a member of the next commit round. When that has succeeded, `synced`
-   raises the durable ends, and tells the listeners.
+1. `_choose` finds the usual batches, and stamps their offsets. It changes no log.
+2. `_encode` seals or copies them.
+3. `_write` puts them into their files. At a failed or slow write it stops, and leaves the rest.
+4. `_note` adds the written ones to their logs, and `_schedule_sync` arranges for their syncs.
+5. `_cache` keeps them for readers at the tail, and `_notify` tells the logs' listeners.
+
+For a *strict* topic (flush.messages is 1), the pass is then a member of the next commit round. When that has
+succeeded, `synced` raises the durable ends, and tells the listeners again. A *relaxed* topic needs no round.
 
 Why it is safe
 --------------
-- Steps 1 and 2 run on the event loop without a pause. Nothing is changed for a batch until it is found usual,
-  and its sync is arranged before the next batch is looked at.
+- The steps run on the event loop without a pause. A listener may start other appends, so none is called
+  between `_choose` and the end of `_cache`.
 - A pass has at most one batch for each log, so it cannot reorder a log's batches by leaving one. Between logs
   no order is promised.
 - A failed write is judged by `LogWriter.finish_write`, as on the general path, and leaves its log unchanged.
@@ -34,24 +38,30 @@ Why it is safe
 from __future__ import annotations
 
 import logging
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Sequence
 from struct import Struct
 from typing import Protocol
 
-from rivven.config.settings import LONG_MAX
+import msgspec
+
 from rivven.config.topic_settings import TopicConfig
 from rivven.errors import StorageFailed
 from rivven.log.committer import SyncPlan
 from rivven.log.context import SLOW_WRITE_SECONDS, LogContext
-from rivven.log.encryption.sealing import FRAME_OVERHEAD_BYTES, SEALS_MAX, new_nonces, seal_small
-from rivven.log.files import File
+from rivven.log.encryption.sealing import FRAME_OVERHEAD_BYTES, new_nonces, seal_batch
+from rivven.log.files import Buffer, File
 from rivven.log.partition_log import PartitionLog
+from rivven.log.producers import ProducerEntry
 from rivven.log.segment import Segment
+from rivven.log.segment_roll import may_seal
 from rivven.log.store import LoadedLog
 from rivven.records.batch import CONTROL, TRANSACTIONAL, BatchHeader
 
 NOT_APPENDED = -1
 """Stands for the base offset of a batch that a pass has left, or could not write."""
+
+BATCHES_AT_ONCE = 32
+"""It bounds the copies that a pass holds, which no request's memory budget covers, to 2 MiB."""
 
 _OF_A_TRANSACTION = CONTROL | TRANSACTIONAL
 _LENGTH_END = 12
@@ -62,10 +72,26 @@ _stamp = Struct(">qii").pack_into
 
 _log = logging.getLogger("rivven.log")
 
-_Written = tuple[PartitionLog, LoadedLog, Segment, File | None, bytes, int, int, int]
-"""A batch after step 1: its log, that log's open state, the segment, its file, the bytes in the file, their
-position, its base offset, and the offset after it. A plain tuple, because each batch makes one.
-"""
+
+class _Usual(msgspec.Struct, gc=False):
+    """A usual batch on its way through a pass."""
+
+    place: int
+    """Its index in `AppendPass.bases`."""
+    batch: memoryview
+    log: PartitionLog
+    loaded: LoadedLog
+    segment: Segment
+    position: int
+    end_offset: int
+    timestamp: int
+    producer_id: int
+    entry: ProducerEntry | None
+    """The producer's state after this batch, if it is idempotent."""
+    stored: Buffer = b""
+    """The bytes for the file, from `_encode`."""
+    file: File | None = None
+    """From `_write`, if the file may stay open until its sync."""
 
 
 class LogOwner(Protocol):
@@ -106,7 +132,9 @@ class AppendPass:
         must be given to the general path.
         """
         self._topic_key_id: bytes | None = None
-        """The id of the encrypted topic's newest key, once it has been looked up."""
+        """The id of the encrypted topic's newest key."""
+        self._ends: dict[PartitionLog, int] = {}
+        """For a strict topic, the offsets up to which the next round makes the logs durable."""
 
     def append(
         self,
@@ -120,41 +148,40 @@ class AppendPass:
         For a strict topic, `ended` is called after the commit round, unless no batch was appended. Its
         argument says whether every batch is durable and its log's listener knows that.
         """
-        written = self._write(owners, batches, headers)
-        if self._config.flush_messages != 1:
-            self._acknowledge(written)
-            return
-        self._ends: dict[PartitionLog, int] = {}
         self._ended = ended
+        if self._config.encryption_enabled:
+            self._topic_key_id = self._context.newest_key_id(owners[0].log.topic_id)
         try:
-            self._schedule_sync(written)
+            for start in range(0, len(batches), BATCHES_AT_ONCE):
+                some = slice(start, start + BATCHES_AT_ONCE)
+                usual = self._choose(owners[some], batches[some], headers[some])
+                self._encode(usual)
+                written = self._write(usual)
+                self._note(written)
+                self._schedule_sync(written)
+                self._cache(written)
+                self._notify(written)
         finally:  # Even after an unexpected error, the batches before it are in their logs.
             if self._ends:
                 self._context.committer.mark_dirty(self)
 
-    # -- step 1 ----------------------------------------------------------------------------------------------
-
-    def _write(
+    def _choose(
         self, owners: Sequence[LogOwner], batches: Sequence[memoryview], headers: Sequence[BatchHeader]
-    ) -> Iterator[_Written]:
-        """Writes the usual batches, and fills `bases`. This is one loop, because it runs for every batch."""
-        context, bases = self._context, self.bases
-        encrypted = self._config.encryption_enabled
-        overhead = _LENGTH_END + FRAME_OVERHEAD_BYTES if encrypted else _LENGTH_END
-        nonces = new_nonces(len(batches)) if encrypted else None
-        clock = context.clock.monotonic
-        started = clock()
+    ) -> list[_Usual]:
+        """Returns the usual batches, stamped with their offsets and epochs, and extends `bases`."""
+        bases, usual = self.bases, []
+        overhead = _LENGTH_END + FRAME_OVERHEAD_BYTES if self._config.encryption_enabled else _LENGTH_END
         for owner, batch, header in zip(owners, batches, headers):  # noqa: B905 - a keyword slows the call
             _, length, _, _, _, attributes, delta, _, timestamp, producer_id, epoch, first, _ = header
             log = owner.log
             loaded, base = log.loaded, log.log_end_offset
-            last, size = base + delta, length + overhead
+            last = base + delta
             if (
                 loaded is None
                 or not owner.leads
                 or timestamp < 0
                 or attributes & _OF_A_TRANSACTION
-                or (segment := self._segment_for(log, loaded, size, last, timestamp)) is None
+                or (segment := self._segment_for(log, loaded, length + overhead, last, timestamp)) is None
             ):
                 bases.append(NOT_APPENDED)
                 continue
@@ -167,35 +194,12 @@ class AppendPass:
                     bases.append(NOT_APPENDED)
                     continue
             _stamp(batch, 0, base, length, log.leader_epoch)
-            plain = batch.tobytes()  # One copy serves the file, the cache and the write-ahead log.
-            stored = plain if nonces is None else _seal_batch(segment, plain, nonces.pop())
-            if started > context.watched_until:
-                context.start_stall_check(started)
-            file, position = None, segment.end_position
-            try:
-                file = loaded.dirty.get(segment) or context.cache.get(segment.data)
-                result: int | OSError = file.write((stored,), position)
-            except OSError as error:
-                result = error
-            if result != size and not self._finish_write(log, file, stored, result):
-                continue
-            before, started = started, clock()
-            if started - before > SLOW_WRITE_SECONDS:
-                context.note_slow_write(before)
-            end = last + 1
-            if encrypted:
-                log.cache_decrypted([plain], end)
-            elif log.tail_cache is not None:
-                log.tail_cache.add_next(plain, base, end, size)
-            if entry is not None:
-                loaded.producers.renew(producer_id, entry)
-            segment.note(last, size, timestamp, log.config.index_interval_bytes)
-            segment.written_position = segment.end_position
-            log.log_end_offset = log.written_end = end
-            log.size_bytes += size
-            loaded.touched = True
+            place, position = len(bases), segment.end_position
+            usual.append(
+                _Usual(place, batch, log, loaded, segment, position, last + 1, timestamp, producer_id, entry)
+            )
             bases.append(base)
-            yield log, loaded, segment, file, stored, position, base, end
+        return usual
 
     def _segment_for(
         self, log: PartitionLog, loaded: LoadedLog, size: int, last_offset: int, timestamp: int
@@ -218,7 +222,7 @@ class AppendPass:
             and last_offset <= room.offset_max
             and timestamp <= room.timestamp_max
             and room.began_ms <= self._now_ms < room.roll_ms
-            and (not log.config.encryption_enabled or self._may_seal(log, segment))
+            and (not log.config.encryption_enabled or may_seal(segment, self._topic_key_id))
             # The write overtakes no queued batch, and will not stall the event loop.
             and log.written_end == log.log_end_offset
             and not writer.syncing
@@ -229,62 +233,105 @@ class AppendPass:
             return segment
         return None
 
-    def _may_seal(self, log: PartitionLog, segment: Segment) -> bool:
-        """Whether the segment has its cipher, under the topic's newest key, and may use it once more."""
-        keys, seal = self._context.keys, segment.seal
-        if keys is None or seal is None or segment.seals >= SEALS_MAX:
-            return False
-        if self._topic_key_id is None:
-            self._topic_key_id = keys.newest(log.topic_id)
-        return seal.header.topic_key_id == self._topic_key_id
+    def _encode(self, usual: list[_Usual]) -> None:
+        """Makes the bytes for the files. The write-ahead log keeps them too, so they are no views."""
+        if not self._config.encryption_enabled:
+            for each in usual:
+                each.stored = each.batch.tobytes()
+            return
+        for each, nonce in zip(usual, new_nonces(len(usual))):  # noqa: B905
+            segment = each.segment
+            assert segment.seal is not None
+            header, sealer = segment.seal
+            segment.seals += 1
+            each.stored = seal_batch(sealer, header, each.position, each.batch, nonce)
 
-    def _finish_write(
-        self, log: PartitionLog, file: File | None, stored: bytes, result: int | OSError
-    ) -> bool:
+    def _write(self, usual: list[_Usual]) -> list[_Usual]:
+        """Writes the batches until a write fails or the disk turns out to be slow. Returns those written."""
+        context = self._context
+        clock = context.clock.monotonic
+        started = clock()
+        for count, each in enumerate(usual):
+            if started > context.watched_until:
+                context.start_stall_check(started)
+            file, stored = None, each.stored
+            try:
+                file = each.loaded.dirty.get(each.segment) or context.cache.get(each.segment.data)
+                result: int | OSError = file.write((stored,), each.position)
+            except OSError as error:
+                result = error
+            if result != len(stored) and not self._finish_write(each, file, result):
+                return self._leave_from(usual, count)
+            if count < context.pins_left:
+                each.file = file
+            before, started = started, clock()
+            if started - before > SLOW_WRITE_SECONDS:
+                context.note_slow_write(before)
+                if context.slow:
+                    return self._leave_from(usual, count + 1)
+        return usual
+
+    def _finish_write(self, each: _Usual, file: File | None, result: int | OSError) -> bool:
         """Completes a write that was short or has failed. If that is impossible, it refuses the batch and
         returns False.
         """
         try:
-            log.writer.finish_write(log.usable(), file, stored, result)
+            each.log.writer.finish_write(each.loaded, file, each.stored, result)
         except StorageFailed as error:
-            self.refusals[len(self.bases)] = error
-            self.bases.append(NOT_APPENDED)
+            self.refusals[each.place] = error
             return False
         return True
 
-    # -- step 2 ----------------------------------------------------------------------------------------------
+    def _leave_from(self, usual: list[_Usual], count: int) -> list[_Usual]:
+        """Gives up all but the first `count` batches, and returns those."""
+        for each in usual[count:]:
+            self.bases[each.place] = NOT_APPENDED
+        return usual[:count]
 
-    def _acknowledge(self, written: Iterator[_Written]) -> None:
-        """For a relaxed topic, tells the listeners, and asks for the syncs that its settings demand."""
-        config = self._config
-        # Usually the settings demand none, and the segment is known to have unsynced bytes.
-        never_syncs = config.flush_messages == config.flush_ms == LONG_MAX
-        for log, loaded, segment, file, stored, position, base, end in written:
-            if never_syncs and segment in loaded.dirty:
-                log.writer.round_bytes += len(stored)
-                log.writer.unsynced_records += end - base
-                if log.written_listener is not None:
-                    log.written_listener()
-                if log.progress_listener is not None:
-                    log.progress_listener(log)
-            else:
-                log.writer.schedule_sync(loaded, segment, file, stored, position, end)
-                log.writer.note_written(loaded, end, end - base)
+    def _note(self, written: list[_Usual]) -> None:
+        """Adds the batches to the state of their logs."""
+        interval = self._config.index_interval_bytes
+        for each in written:
+            log, segment, size = each.log, each.segment, len(each.stored)
+            if each.entry is not None:
+                each.loaded.producers.renew(each.producer_id, each.entry)
+            segment.note(each.end_offset - 1, size, each.timestamp, interval)
+            segment.written_position = segment.end_position
+            log.log_end_offset = log.written_end = each.end_offset
+            log.size_bytes += size
+            each.loaded.touched = True
 
-    def _schedule_sync(self, written: Iterator[_Written]) -> None:
-        """For a strict topic, has the next round make the batches durable, and fills `_ends`."""
-        for log, loaded, segment, file, stored, position, _, end in written:
-            # A writer whose bytes are copied into the write-ahead log has nothing to add to the round.
-            if (
-                not log.writer.schedule_sync(loaded, segment, file, stored, position, end)
-                or loaded.directory_dirty
-            ):
-                self._context.committer.mark_dirty(log.writer)
-            self._ends[log] = end
-            if log.written_listener is not None:
+    def _schedule_sync(self, written: list[_Usual]) -> None:
+        """Has the logs' next rounds make the batches durable. For a strict topic it fills `_ends`."""
+        strict = self._config.flush_messages == 1
+        for each in written:
+            loaded, writer, end = each.loaded, each.log.writer, each.end_offset
+            is_copied = writer.schedule_sync(loaded, each.segment, each.file, each.stored, each.position, end)
+            if strict:
+                self._ends[each.log] = end
+                # A writer whose bytes are copied into the write-ahead log has nothing to add to the round.
+                if not is_copied or loaded.directory_dirty:
+                    self._context.committer.mark_dirty(writer)
+
+    def _cache(self, written: list[_Usual]) -> None:
+        encrypted = self._config.encryption_enabled
+        for each in written:
+            if (tail := each.log.tail_cache) is not None:
+                tail.add(each.batch if encrypted else each.stored, each.end_offset, encrypted)
+
+    def _notify(self, written: list[_Usual]) -> None:
+        """Tells the listeners. A relaxed topic's writers also ask for the syncs that its settings demand."""
+        strict = self._config.flush_messages == 1
+        for each in written:
+            log = each.log
+            if not strict:
+                log.writer.note_written(
+                    each.loaded, log.written_end, each.end_offset - self.bases[each.place]
+                )
+            elif log.written_listener is not None:
                 log.written_listener()
 
-    # -- step 3 ----------------------------------------------------------------------------------------------
+    # -- the commit round ------------------------------------------------------------------------------------
 
     def begin_sync(self, plan: SyncPlan) -> None:
         """Adds nothing to the round, because the write-ahead log and the writers add their files."""
@@ -315,10 +362,3 @@ class AppendPass:
     def sync_failed(self, error: OSError) -> None:
         if self._ended is not None:
             self._ended(False)
-
-
-def _seal_batch(segment: Segment, plain: bytes, nonce: bytes) -> bytes:
-    """Encrypts a batch for the end of a segment that has its header already."""
-    assert segment.seal is not None
-    segment.seals += 1
-    return seal_small(segment.seal, segment.end_position, plain, nonce)

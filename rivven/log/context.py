@@ -331,6 +331,10 @@ class LogContext:
             raise KeyUnavailable("the records are encrypted, and this broker has no keys to decrypt them")
         return Seal(header, self.keys.sealer(header))
 
+    def newest_key_id(self, topic_id: UUID) -> bytes | None:
+        """The id of the topic key for new segments, or None if no key is available."""
+        return None if self.keys is None else self.keys.newest(topic_id)
+
     def only_sealed(self, topic_id: UUID) -> bool:
         """Whether the topic has only encrypted segments, so that a plaintext segment is a forgery."""
         return self.keys is not None and self.keys.only_sealed(topic_id)

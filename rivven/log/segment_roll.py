@@ -51,7 +51,7 @@ _log = logging.getLogger("rivven.log")
 class SegmentRoom(Struct, frozen=True):
     """The bounds within which appends to a segment need no roll. A writer keeps them, so that most appends
     need not call `append_limits`. They say nothing about an encrypted segment's key, which may change at any
-    time.
+    time: see `may_seal`.
     """
 
     segment: Segment | None = None
@@ -112,6 +112,12 @@ def append_limits(
             store.context.log_error(f"{store!r}: cannot seal: {error}")
             raise
     return room
+
+
+def may_seal(segment: Segment, newest_key_id: bytes | None) -> bool:
+    """Whether a segment has its cipher, under the topic's newest key, and may use it once more."""
+    seal = segment.seal
+    return seal is not None and segment.seals < SEALS_MAX and seal.header.topic_key_id == newest_key_id
 
 
 def empty_segment(store: LogStore, loaded: LoadedLog, last_offset: int, now_ms: int) -> Segment:

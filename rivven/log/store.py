@@ -60,7 +60,7 @@ from rivven.log.descriptor_shortage import is_shortage
 from rivven.log.encryption import plain_history
 from rivven.log.encryption_header import PlainRefused, load_header
 from rivven.log.epochs import LeaderEpochs
-from rivven.log.files import NO_SPACE, Buffer, File, Files, PatientFiles
+from rivven.log.files import NO_SPACE, File, Files, PatientFiles
 from rivven.log.partition_files import OpenedPartition, OpenPlan
 from rivven.log.partition_notes import PartitionNotes, save_if_possible
 from rivven.log.producers import ProducerEntry, Producers
@@ -602,11 +602,6 @@ class LogStore:
                 return None
             self.tail_cache = HotTail(self.context.hot_memory, self.tail_owner)
         return self.tail_cache
-
-    def cache_decrypted(self, plain: list[Buffer], next_offset: int) -> None:
-        """Cache the plaintext of a batch that was written encrypted."""
-        if (tail := self.open_tail()) is not None:
-            tail.add_decrypted(plain, next_offset)
 
     def drop_tail(self) -> None:
         """Free the cached batches, because some of them may no longer be served."""

@@ -1,8 +1,8 @@
 """A cache of each log's newest batches, so that consumers at the tail need no search, read or decryption.
 
 It belongs to the event loop. A batch is added only after it is in the file, so a failed write leaves nothing
-here. A plain log is cached only while somebody reads at its end. An encrypted log is always cached, because
-encryption has made the copy already. The cache owns its bytes: a view would pin the whole request's buffer.
+here. A log is cached only while somebody reads at its end, and an encrypted one as plaintext.
+The cache owns its bytes: a view would pin the whole request's buffer.
 """
 
 from __future__ import annotations
@@ -10,7 +10,7 @@ from __future__ import annotations
 from bisect import bisect_left, bisect_right
 from dataclasses import dataclass, field
 from struct import Struct
-from typing import Any, Protocol
+from typing import Protocol
 
 from rivven.core.fair_share import Ledger
 from rivven.log.batch_search import JOINED_BYTES_MAX, SPAN_BYTES_PER_BATCH, ReadResult
@@ -151,8 +151,7 @@ class HotTail:
         self._topic = topic
         self._allowance: _TopicAllowance | None = None
         """The topic's part of the cache memory, or None while this cache is empty."""
-        self._batches: list[Any] = []
-        """Each batch as bytes. A large decrypted batch is a list of buffers, which saves a copy."""
+        self._batches: list[bytes] = []
         self._offsets = [-1]
         """The base offset of each batch, and the offset after the last."""
         self._positions = [0]
@@ -161,54 +160,27 @@ class HotTail:
         self._sweeps = 0
         self._aged_end = self._read_end = -1
         self.wanted = False
-        """Whether unencrypted batches are cached. A read at the log's end turns this on, and batches that
-        nobody reads turn it off.
+        """Whether batches are cached. A read at the log's end turns this on, and batches that nobody reads
+        turn it off.
         """
 
     def __len__(self) -> int:
         return len(self._batches)
 
-    def add(self, batch: Buffer, next_offset: int) -> None:
-        """Cache a copy of a written plain batch. A large one is left to the file, which sends it as it is."""
-        size = len(batch)
-        if self.wanted and size < SPAN_BYTES_PER_BATCH:
-            self._store_batch(bytes(batch), _base_offset(batch)[0], next_offset, size)
-        elif self._allowance is not None:
-            self.clear()
-
-    def add_next(self, batch: bytes, base_offset: int, next_offset: int, size: int) -> None:
-        """Like `add`, with fewer steps for a batch that continues the cache."""
-        allowance = self._allowance
-        if (
-            allowance is None
-            or not self.wanted
-            or size >= SPAN_BYTES_PER_BATCH
-            or self._offsets[-1] != base_offset
-        ):
-            self.add(batch, next_offset)
+    def add(self, batch: Buffer, next_offset: int, is_sealed: bool = False) -> None:
+        """Caches a copy of a written batch. A large plain one is left to its file, which can be sent."""
+        size, offsets, allowance = len(batch), self._offsets, self._allowance
+        if not self.wanted or (size >= SPAN_BYTES_PER_BATCH and not is_sealed):
+            if allowance is not None:
+                self.clear()
             return
-        self._batches.append(batch)
-        self._offsets.append(next_offset)
-        self._positions.append(self._positions[-1] + size)
-        allowance.credit -= size + ENTRY_BYTES
-        if allowance.credit < 0:
-            self._memory.make_room(allowance)
-
-    def add_decrypted(self, buffers: list[Buffer], next_offset: int) -> None:
-        """Cache the plaintext of a batch that was written encrypted. The buffers must not change."""
-        size, self._sealed = sum(map(len, buffers)), True
-        batch = b"".join(buffers) if size < JOINED_BYTES_MAX else buffers
-        self._store_batch(batch, _base_offset(buffers[0])[0], next_offset, size)
-
-    def _store_batch(
-        self, batch: Buffer | list[Buffer], base_offset: int, next_offset: int, size: int
-    ) -> None:
-        offsets, allowance = self._offsets, self._allowance
+        self._sealed = is_sealed
+        (base_offset,) = _base_offset(batch)
         if allowance is None or offsets[-1] != base_offset:
             self.clear()
             allowance = self._allowance = self._memory.join(self, self._topic)
             offsets[0] = base_offset
-        self._batches.append(batch)
+        self._batches.append(bytes(batch))
         offsets.append(next_offset)
         self._positions.append(self._positions[-1] + size)
         allowance.credit -= size + ENTRY_BYTES
@@ -233,8 +205,6 @@ class HotTail:
         if end <= first or offsets[first + 1] > upper_bound:
             return ReadResult([], 0, offset, offset)
         buffers, size = self._batches[first:end], positions[end] - start
-        if self._sealed:
-            buffers = [part for each in buffers for part in (each if type(each) is list else (each,))]
         if end - first > 1 and size < JOINED_BYTES_MAX * (end - first):
             buffers = [b"".join(buffers)]
         self._read_end = offsets[end]
@@ -248,9 +218,9 @@ class HotTail:
         offsets, batches = self._offsets, self._batches
         if batches and offsets[-1] == end and offsets[-2] == offset:  # Most readers lack only the newest one.
             newest = batches[-1]
-            if type(newest) is not list and len(newest) <= max_bytes:
+            if len(newest) <= max_bytes:
                 self._read_end = end
-                return newest  # type: ignore[no-any-return]
+                return newest
         if not offsets[0] <= offset < end <= offsets[-1]:
             return None
         positions = self._positions
@@ -258,10 +228,7 @@ class HotTail:
         if offsets[stop] != end or positions[stop] - positions[first] > max_bytes:
             return None
         self._read_end = end
-        batches = batches[first:stop]
-        if self._sealed and list in map(type, batches):
-            batches = [part for each in batches for part in (each if type(each) is list else (each,))]
-        return b"".join(batches)
+        return b"".join(batches[first:stop])
 
     def bytes_between(self, offset: int, upper_bound: int) -> int | None:
         """Returns the plaintext bytes between two offsets, or None unless a cached batch has the first."""

@@ -22,7 +22,7 @@ from typing import Protocol
 from rivven.log.context import SLOW_WRITE_SECONDS, LogContext
 from rivven.log.encryption.frame_buffers import FrameBuffers
 from rivven.log.encryption.sealing import SEGMENT_HEADER_BYTES, new_nonces, seal_into
-from rivven.log.files import VECTORS_MAX, Buffer, File
+from rivven.log.files import VECTORS_MAX, File
 from rivven.log.producers import ProducerEntry
 from rivven.log.segment import Segment
 from rivven.workers.threads import Job
@@ -34,9 +34,9 @@ class Queued:
     __slots__ = (
         "buffer",
         "file",
+        "is_sealed",
         "next_offset",
         "old_entry",
-        "plain",
         "position",
         "producer_id",
         "record_count",
@@ -56,8 +56,7 @@ class Queued:
         """The segment's header and cipher. The batch has its own reference, because the segment may be
         removed and created again before the batch is written.
         """
-        self.plain: list[Buffer] | None = None
-        """The batch's plaintext in separate buffers. `seal_with` sets it."""
+        self.is_sealed = False
         self.stored = buffer
         """The bytes to write. For an encrypted segment, call `seal_with` first."""
         self.file: File | None = None
@@ -85,14 +84,14 @@ class Queued:
             stored[:SEGMENT_HEADER_BYTES] = header.encode()
         frame = stored if self.position else stored[SEGMENT_HEADER_BYTES:]
         position = self.position or SEGMENT_HEADER_BYTES
-        self.plain = seal_into(sealer, header, position, self.buffer, frame, nonce)
-        self.stored = stored
+        seal_into(sealer, header, position, self.buffer, frame, nonce)
+        self.stored, self.is_sealed = stored, True
 
     def written(self, context: LogContext) -> None:
         """Return the ciphertext's buffer to the pool, because the batch is in the file. `stored` keeps a copy
         if the write-ahead log may want one, and is empty otherwise."""
         pooled, wal = self.stored, context.wal
-        self.stored = memoryview(bytes(pooled) if self.size <= min(wal.log_bytes, wal.room) else b"")
+        self.stored = memoryview(bytes(pooled) if self.size <= min(wal.batch_bytes, wal.room) else b"")
         context.frames.give_back(pooled)
 
 
@@ -184,7 +183,7 @@ def _contiguous_group(batches: Sequence[Queued], start: int) -> list[Queued]:
 
 
 def _seal(group: Sequence[Queued], frames: FrameBuffers) -> None:
-    unsealed = [batch for batch in group if batch.plain is None]
+    unsealed = [batch for batch in group if not batch.is_sealed]
     if unsealed:
         for batch, nonce in zip(unsealed, new_nonces(len(unsealed)), strict=True):
             batch.seal_with(frames, nonce)
@@ -358,14 +357,17 @@ class WriteQueue:
     def _seal_ahead(self) -> int:
         """Encrypt as many queued batches as `SEALED_AHEAD_BYTES_MAX` allows, and return their size."""
         room = SEALED_AHEAD_BYTES_MAX - self._context.sealed_ahead_bytes
-        ahead = 0
+        ahead, is_full = 0, False
         sealing: list[Queued] = []
         for batch in self._waiting:
             if batch.seal is not None:
-                if ahead + batch.size > room:
-                    break
-                ahead += batch.size
-                sealing.append(batch)
+                is_full = is_full or ahead + batch.size > room
+                if is_full:
+                    # The writer thread encrypts it, and must not change a buffer that the loop may read.
+                    batch.buffer = batch.buffer.toreadonly()
+                else:
+                    ahead += batch.size
+                    sealing.append(batch)
         _seal(sealing, self._context.frames)
         self._context.sealed_ahead_bytes += ahead
         return ahead

@@ -42,6 +42,7 @@ from rivven.errors import StorageFailed
 from rivven.log.files import Buffer
 from rivven.records.batch import CONTROL, HEADER_BYTES, BatchHeader, CorruptBatch, parse_header
 from rivven.records.control import Marker, read_marker
+from rivven.records.uninitialized_buffers import uncleared
 
 FORMAT_VERSION = 1
 SEGMENT_MAGIC = b"RVNS"
@@ -65,17 +66,16 @@ ALGORITHMS = {"aes-256-gcm": 1, "chacha20-poly1305": 2}
 
 _segment = Struct(">4sBBHI16sI16s16s60s")
 _frame = Struct(">4sBBHII")
-_frame_start = Struct(">4sBBHI")
-"""The fields of `_frame` before its CRC."""
+_pack_frame_front = Struct(">4sBBHII61s12s").pack_into
+"""Writes `_frame`, the clear batch header and the nonce."""
+_around_crc = Struct("17s4s36s4s").unpack_from
+"""Splits a batch's header into what precedes its CRC, the CRC, what follows, and the record count."""
 _crc = Struct(">I")
 _binding = Struct(">B16sI16s")
-_position = Struct(">Q")
+_pack_associated = Struct(f"{_binding.format}Q61s").pack
 _FRAME_HEADER_BYTES = _frame.size
-_CRC_AT, _RECORDS_AT = 17, HEADER_BYTES
-"""The positions of the CRC and the records in a batch.
-
-The record count is in the four bytes before the records.
-"""
+_CRC_AT, _COUNT_AT, _RECORDS_AT = 17, HEADER_BYTES - 4, HEADER_BYTES
+"""The positions of the CRC, the record count and the records in a batch."""
 _FLAGS_AT = 22
 """The position of the lower byte of a batch's attributes."""
 _FRAME_CRC_AT = 12
@@ -223,25 +223,13 @@ def parse_segment_header(content: Buffer) -> SegmentHeader | None:
     return SegmentHeader(algorithm, UUID(bytes=topic_id), partition, incarnation, key_id, wrapped)
 
 
-def seal_batch(sealer: Sealer, header: SegmentHeader, position: int, batch: memoryview) -> bytearray:
-    """Encrypt a batch into the frame for `position`. Its offsets, epoch and timestamps must be final."""
-    frame = bytearray(len(batch) + FRAME_OVERHEAD_BYTES)
-    seal_into(sealer, header, position, batch, memoryview(frame), *new_nonces(1))
+def seal_batch(
+    sealer: Sealer, header: SegmentHeader, position: int, batch: memoryview, nonce: bytes | None = None
+) -> bytearray:
+    """Like `seal_into`, but returns a new frame. Without a `nonce` it draws one."""
+    frame = uncleared(len(batch) + FRAME_OVERHEAD_BYTES)
+    seal_into(sealer, header, position, batch, memoryview(frame), nonce or new_nonces(1)[0])
     return frame
-
-
-def seal_small(seal: Seal, position: int, batch: bytes, nonce: bytes) -> bytes:
-    """Returns the frame that `seal_into` would write, for a batch that is no marker. It makes fewer calls and
-    more copies, which is faster for small batches.
-    """
-    header, sealer = seal
-    clear = batch[:_CRC_AT] + b"\0\0\0\0" + batch[_CRC_AT + 4 : HEADER_BYTES]
-    plain = batch[_CRC_AT : _CRC_AT + 4] + batch[_RECORDS_AT:]
-    sealed = bytearray(len(plain) + TAG_BYTES)
-    sealer.seal(nonce, plain, _associated_data(header, position, clear), memoryview(sealed))
-    head = _frame_start.pack(FRAME_MAGIC, FORMAT_VERSION, 0, 0, len(batch) + FRAME_OVERHEAD_BYTES)
-    body = b"".join((clear, nonce, sealed))
-    return b"".join((head, _crc.pack(crc32c(body, crc32c(head), gil_release_mode=0)), body))
 
 
 def new_nonces(count: int) -> list[bytes]:
@@ -256,21 +244,24 @@ def new_nonces(count: int) -> list[bytes]:
 
 def seal_into(
     sealer: Sealer, header: SegmentHeader, position: int, batch: memoryview, frame: memoryview, nonce: bytes
-) -> list[Buffer]:
-    """Like `seal_batch`, but writes into `frame`, which has the exact size, with a nonce from `new_nonces`.
+) -> None:
+    """Encrypts a batch into all of `frame`, for `position`. Its offsets, epoch and timestamps must be final.
 
-    Returns a plaintext copy of the batch (header, records), which encryption has to make anyway.
+    The cipher needs the batch's CRC right before its records. A writable batch lends the place of its record
+    count for that, which saves a copy. So pass it read-only if another thread may look at it meanwhile.
     """
-    frame[_FRAME_HEADER_BYTES:_NONCE_AT] = batch[:HEADER_BYTES]
-    crc_at = _FRAME_HEADER_BYTES + _CRC_AT
-    frame[crc_at : crc_at + 4] = _unencrypted_marker(batch) if batch[_FLAGS_AT] & CONTROL else b"\0\0\0\0"
-    frame[_NONCE_AT:_SEALED_AT] = nonce
-    clear = bytes(frame[_FRAME_HEADER_BYTES:_NONCE_AT])
-    plain = _bytes_to_encrypt(batch)
-    sealer.seal(nonce, plain, _associated_data(header, position, clear), frame[_SEALED_AT:])
-    _frame.pack_into(frame, 0, FRAME_MAGIC, FORMAT_VERSION, 0, 0, len(frame), 0)
+    if batch.readonly:
+        batch = memoryview(bytearray(batch))
+    before, crc, after, count = _around_crc(batch)
+    marker = _unencrypted_marker(batch) if batch[_FLAGS_AT] & CONTROL else b"\0\0\0\0"
+    clear = b"".join((before, marker, after, count))
+    _pack_frame_front(frame, 0, FRAME_MAGIC, FORMAT_VERSION, 0, 0, len(frame), 0, clear, nonce)
+    batch[_COUNT_AT:_RECORDS_AT] = crc
+    try:
+        sealer.seal(nonce, batch[_COUNT_AT:], _associated_data(header, position, clear), frame[_SEALED_AT:])
+    finally:
+        batch[_COUNT_AT:_RECORDS_AT] = count
     _crc.pack_into(frame, _FRAME_CRC_AT, _frame_crc(frame))
-    return [bytes(batch[:HEADER_BYTES]), memoryview(plain)[4:]]
 
 
 def _unencrypted_marker(batch: memoryview) -> bytes:
@@ -289,11 +280,6 @@ def frame_marker(header: BatchHeader) -> Marker:
     `parse_frame` returned.
     """
     return Marker(bool(header.crc & 1), header.crc >> 1)
-
-
-def _bytes_to_encrypt(batch: memoryview) -> bytes:
-    """Returns the bytes of a batch that are encrypted: its CRC and its records."""
-    return b"".join((batch[_CRC_AT : _CRC_AT + 4], batch[_RECORDS_AT:]))
 
 
 def parse_frame(content: Buffer, at: int) -> tuple[BatchHeader, int]:
@@ -333,7 +319,11 @@ def open_frame(sealer: Sealer, header: SegmentHeader, position: int, frame: memo
 
 
 def _associated_data(header: SegmentHeader, position: int, clear: bytes) -> bytes:
-    return b"".join((header.binding, _position.pack(position), clear))
+    """Returns `header.binding`, the position and the clear batch header, without a further call."""
+    _, topic_id, partition, incarnation, _, _ = header
+    return _pack_associated(
+        FORMAT_VERSION, topic_id.int.to_bytes(16), partition, incarnation, position, clear
+    )
 
 
 def _frame_crc(frame: memoryview) -> int:

@@ -275,15 +275,15 @@ def test_pass_that_keeps_stalling_the_event_loop_leaves_its_later_batches_to_the
         assert next_pass(b, logs, 2).bases == [2, NOT_APPENDED, NOT_APPENDED]
 
 
-def test_batches_before_an_unexpected_error_in_a_pass_still_become_durable():
+def test_batches_written_before_an_unexpected_error_in_a_pass_still_become_durable():
     with logging_broker() as b:
         logs = with_two_batches_each(b)
         want_wal(b)
-        logs[1].tail_cache = SimpleNamespace(add_next=lambda *_: 1 / 0, clear=list)
+        logs[1].tail_cache = SimpleNamespace(add=lambda *_: 1 / 0, clear=list)
         with pytest.raises(ZeroDivisionError):
             next_pass(b, logs, 2)
         b.settle()
-        assert [(log.written_end, log.durable_end) for log in logs] == [(3, 3), (2, 2), (2, 2)]
+        assert [(log.written_end, log.durable_end) for log in logs] == [(3, 3)] * 3
 
 
 def test_listener_that_fails_after_a_round_keeps_no_other_log_of_its_pass_waiting():
@@ -295,6 +295,31 @@ def test_listener_that_fails_after_a_round_keeps_no_other_log_of_its_pass_waitin
         b.settle()
         assert ([log.durable_end for log in logs], ended) == ([3, 3, 3], [False])
         logs[0].progress_listener = None
+
+
+@pytest.mark.parametrize("flush_messages", [1, LONG_MAX])
+def test_listener_that_appends_to_a_later_log_of_the_pass_finds_its_batch_there(flush_messages):
+    with logging_broker(config=TopicConfig(flush_messages=flush_messages)) as b:
+        logs, bases = with_two_batches_each(b), []
+        want_wal(b)
+        logs[0].written_listener = lambda: bases.append(b.append(batch_of(b"later"), logs[2]).base_offset)
+        assert (next_pass(b, logs, 2).bases, bases) == ([2, 2, 2], [3])
+        logs[0].written_listener = None
+        b.settle()
+        assert (logs[2].written_end, len(b.read_all(logs[2]))) == (4, 4)
+
+
+def test_pass_of_many_batches_holds_the_copies_of_only_a_few_at_once(monkeypatch):
+    held, write = [], AppendPass._write
+    monkeypatch.setattr("rivven.log.bulk_append.BATCHES_AT_ONCE", 2)
+    monkeypatch.setattr(
+        AppendPass, "_write", lambda self, usual: held.append(len(usual)) or write(self, usual)
+    )
+    with broker() as b:
+        logs = with_two_batches_each(b)
+        assert (next_pass(b, logs, 2).bases, held) == ([2, 2, 2], [2, 1])
+        b.settle()
+        assert [log.durable_end for log in logs] == [3, 3, 3]
 
 
 def test_pass_over_more_logs_than_files_may_be_open_refuses_no_batch():

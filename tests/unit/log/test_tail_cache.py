@@ -94,14 +94,13 @@ def test_tail_cache_copies_a_small_batch_and_pins_no_request_buffer():
     assert data(tail.read(0, ALL, 2, True)) == batch_at(0)
 
 
-def test_tail_cache_skips_a_large_plain_batch_and_does_not_copy_a_large_decrypted_one():
+def test_tail_cache_skips_a_large_plain_batch_but_keeps_a_large_one_that_was_sealed():
     tail, large = tail_of(), batch_at(4, SPAN_BYTES_PER_BATCH)
     filled(tail, 2)
     tail.add(large, 6)
     assert len(tail) == 0
-    parts = [large[:61], memoryview(large)[61:]]
-    tail.add_decrypted(parts, 6)
-    assert [*map(id, tail.read(4, ALL, 6, True).buffers)] == [*map(id, parts)]
+    tail.add(large, 6, is_sealed=True)
+    assert data(tail.read(4, ALL, 6, True)) == large
 
 
 def test_tail_cache_drops_the_batches_before_an_offset_gap():
@@ -171,13 +170,16 @@ def test_plain_log_uses_the_tail_cache_only_while_a_consumer_reads_its_end():
             assert cached(b) == count
 
 
-def test_encrypted_log_is_cached_without_a_reader_until_it_is_idle():
+def test_encrypted_log_is_cached_only_for_a_reader_and_until_it_is_idle():
     with broker(config=SEALED, keys=StaticSegmentKeys()) as b:
+        b.commit(batch_of(b"unread"))
+        assert b.log.context.hot_memory.used_bytes == 0
+        b.read_all()
         batches = batch_of(b"1"), batch_of(b"2" * 70_000)
         b.commit(*batches)
         assert cached(b) == 2
-        assert data(b.log.reader.read(0, ALL, 2, at_least_one=True)) == b"".join(batches)
-        assert b.log.reader.bytes_available(0, 2, ALL) == sum(map(len, batches))
+        assert data(b.log.reader.read(1, ALL, 3, at_least_one=True)) == b"".join(batches)
+        assert b.log.reader.bytes_available(1, 3, ALL) == sum(map(len, batches))
         for _ in range(2 * SEALED_SWEEPS):
             assert cached(b) == 2
             b.threads.advance(SWEEP_SECONDS)

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import dataclasses
 import errno
 import itertools
 import random
@@ -10,9 +11,9 @@ from collections.abc import Iterator
 import pytest
 
 from rivven.log.identity import DirectoryRefused
-from rivven.log.wal import BULK_BYTES, BULK_LOG_BYTES, FREE_FACTOR, IDLE_SECONDS
+from rivven.log.wal import BULK_BATCH_BYTES, BULK_BYTES, FREE_FACTOR, IDLE_SECONDS
 from rivven.testing.files import CrashFiles, Fault
-from tests.unit.log.harness import DIRECTORY, ROOT, TOPIC, Broker, batch_of, broker
+from tests.unit.log.harness import DIRECTORY, LIMITS, ROOT, TOPIC, Broker, batch_of, broker
 from tests.unit.log.logged import (
     FILE_BYTES,
     WAL_PATHS,
@@ -113,8 +114,8 @@ def test_partition_is_recreated_only_after_its_old_wal_frames_are_gone() -> None
         assert b.read_all() == batches and len(batches) == 1 and b.directory.truncated_bytes == 0
 
 
-def test_full_batches_bypass_the_wal_under_a_bulk_load() -> None:
-    with logging_broker() as b:
+def test_batches_above_the_default_size_bypass_the_wal_under_a_bulk_load() -> None:
+    with broker(limits=dataclasses.replace(LIMITS, wal_file_bytes=1 << 20)) as b:
         b.commit(batch_of(b"synced"))
         want_wal(b)
 
@@ -122,13 +123,13 @@ def test_full_batches_bypass_the_wal_under_a_bulk_load() -> None:
             b.commit(batch_of(mark.ljust(size)))
             return any(mark in b.files.content(path) for path in WAL_PATHS)
 
-        assert copied(b"before", BULK_LOG_BYTES)
+        assert copied(b"before", BULK_BATCH_BYTES)
         b.clock.ms += 1000
         b.log.context.wal.count(2 * BULK_BYTES)
-        assert copied(b"small", 100) and not copied(b"during", BULK_LOG_BYTES)
+        assert copied(b"default size", 16 << 10) and not copied(b"during", BULK_BATCH_BYTES)
         b.clock.ms += 1000
         b.commit(batch_of(b"calm"))
-        assert copied(b"after", BULK_LOG_BYTES)
+        assert copied(b"after", BULK_BATCH_BYTES)
 
 
 def slow_down_syncs(b: Broker, monkeypatch: pytest.MonkeyPatch, delays_ms: Iterator[int]) -> None:

@@ -84,6 +84,16 @@ def test_every_flipped_bit_of_an_encrypted_frame_fails_its_crc_and_its_authentic
                 open_frame(key, header, 128, memoryview(changed))
 
 
+def test_encryption_leaves_its_batch_unchanged_even_if_the_cipher_fails() -> None:
+    header, key, batch = header_of(), DataKey(bytes(32), 1), batch_of(b"one", b"two")
+    before = bytes(batch)
+    frame = seal_batch(key, header, 128, batch, bytes(12))
+    assert frame == seal_batch(key, header, 128, memoryview(before), bytes(12)), "a read-only one is copied"
+    with pytest.raises(ValueError, match="Nonce"):
+        seal_batch(key, header, 128, batch, b"short")
+    assert bytes(batch) == before
+
+
 def test_nonces_of_encrypted_frames_do_not_repeat() -> None:
     header, key, batch = header_of(), DataKey(bytes(32), 1), batch_of(b"x")
     nonces = {bytes(seal_batch(key, header, 128, batch)[77:89]) for _ in range(2000)}
