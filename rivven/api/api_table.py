@@ -10,7 +10,7 @@ from collections.abc import Awaitable, Callable, Iterable
 from dataclasses import dataclass
 from typing import Any, TypeVar
 
-from rivven.api.audit_events import Audited
+from rivven.api.audit_events import AuditSpec
 from rivven.api.fast_paths import Backoff, Header, PreparedFetch, PreparedProduce
 from rivven.api.permissions import (
     ENTITIES,
@@ -116,7 +116,7 @@ class Row:
     handler: Handler | None
     start: Starter | None
     failed: Failure | None
-    audited: Audited[Any, Any] | None
+    audited: AuditSpec[Any, Any] | None
     prepare: Callable[[RequestContext, Any], PreparedProduce | None] | None
     """Builds the fast path for repeats of a Produce, which then bypass `start`."""
     prepare_fetch: PrepareFetch | None
@@ -140,7 +140,7 @@ class Row:
         *,
         start: Callable[[RequestContext, R, Respond], None] | None = None,
         failed: Callable[[R, int, ErrorCode], Response] | None = None,
-        audited: Audited[R, Any] | None = None,
+        audited: AuditSpec[R, Any] | None = None,
         prepare: Callable[[RequestContext, R], PreparedProduce | None] | None = None,
         prepare_fetch: PrepareFetch | None = None,
     ) -> None:

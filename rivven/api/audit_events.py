@@ -67,7 +67,7 @@ class ChangeOutcome(NamedTuple):
 
 
 @dataclass(frozen=True)
-class Audited(Generic[_Request_contra, _Response]):
+class AuditSpec(Generic[_Request_contra, _Response]):
     """How one Kafka API is audited. `outcomes` takes the request, the response and the API version."""
 
     event_type: str
@@ -247,7 +247,7 @@ def _delete_records_outcomes(
     return outcomes
 
 
-CREATE_TOPICS = Audited[m.CreateTopicsRequest, m.CreateTopicsResponse](
+CREATE_TOPICS = AuditSpec[m.CreateTopicsRequest, m.CreateTopicsResponse](
     "topic_create",
     "create",
     lambda request, _version: [
@@ -261,7 +261,7 @@ CREATE_TOPICS = Audited[m.CreateTopicsRequest, m.CreateTopicsResponse](
         ChangeOutcome(_topic_resource(topic.name), int(topic.error_code)) for topic in response.topics
     ],
 )
-DELETE_TOPICS = Audited[m.DeleteTopicsRequest, m.DeleteTopicsResponse](
+DELETE_TOPICS = AuditSpec[m.DeleteTopicsRequest, m.DeleteTopicsResponse](
     "topic_delete",
     "delete",
     _delete_topics_changes,
@@ -270,7 +270,7 @@ DELETE_TOPICS = Audited[m.DeleteTopicsRequest, m.DeleteTopicsResponse](
         for result in response.responses
     ],
 )
-CREATE_PARTITIONS = Audited[m.CreatePartitionsRequest, m.CreatePartitionsResponse](
+CREATE_PARTITIONS = AuditSpec[m.CreatePartitionsRequest, m.CreatePartitionsResponse](
     "topic_alter",
     "alter",
     lambda request, _version: [
@@ -280,7 +280,7 @@ CREATE_PARTITIONS = Audited[m.CreatePartitionsRequest, m.CreatePartitionsRespons
         ChangeOutcome(_topic_resource(topic.name), int(topic.error_code)) for topic in response.results
     ],
 )
-DELETE_RECORDS = Audited[m.DeleteRecordsRequest, m.DeleteRecordsResponse](
+DELETE_RECORDS = AuditSpec[m.DeleteRecordsRequest, m.DeleteRecordsResponse](
     "records_delete",
     "delete",
     lambda request, _version: [
@@ -329,7 +329,7 @@ def _configs_outcomes(
     ]
 
 
-ALTER_CONFIGS = Audited("config_change", "alter-configs", _config_changes, _configs_outcomes)
+ALTER_CONFIGS = AuditSpec("config_change", "alter-configs", _config_changes, _configs_outcomes)
 
 
 # -- rules and users -----------------------------------------------------------------------------------------
@@ -419,11 +419,11 @@ def _credential_changes(request: m.AlterUserScramCredentialsRequest, _version: i
     ]
 
 
-CREATE_ACLS = Audited("acl_change", "create", _create_acls_changes, _create_acls_outcomes)
-DELETE_ACLS = Audited("acl_change", "delete", _delete_acls_changes, _delete_acls_outcomes)
+CREATE_ACLS = AuditSpec("acl_change", "create", _create_acls_changes, _create_acls_outcomes)
+DELETE_ACLS = AuditSpec("acl_change", "delete", _delete_acls_changes, _delete_acls_outcomes)
 
 
-ALTER_USER_SCRAM_CREDENTIALS = Audited[
+ALTER_USER_SCRAM_CREDENTIALS = AuditSpec[
     m.AlterUserScramCredentialsRequest, m.AlterUserScramCredentialsResponse
 ](
     "user_change",
@@ -442,7 +442,7 @@ def _reassignment_text(partition: m.AlterPartitionReassignmentsRequest.Reassigna
     return "cancel" if partition.replicas is None else ",".join(_abbreviated_list(partition.replicas, str))
 
 
-DELETE_GROUPS = Audited[m.DeleteGroupsRequest, m.DeleteGroupsResponse](
+DELETE_GROUPS = AuditSpec[m.DeleteGroupsRequest, m.DeleteGroupsResponse](
     "group_change",
     "delete",
     lambda request, _version: [Change(f"group:{name}") for name in request.groups_names],
@@ -450,7 +450,7 @@ DELETE_GROUPS = Audited[m.DeleteGroupsRequest, m.DeleteGroupsResponse](
         ChangeOutcome(f"group:{group.group_id}", int(group.error_code)) for group in response.results
     ],
 )
-OFFSET_DELETE = Audited[m.OffsetDeleteRequest, m.OffsetDeleteResponse](
+OFFSET_DELETE = AuditSpec[m.OffsetDeleteRequest, m.OffsetDeleteResponse](
     "group_change",
     "delete-offsets",
     lambda request, _version: [
@@ -472,7 +472,7 @@ def _share_offset_changes(
     return [Change(f"group:{request.group_id}", {"topics": [topic.topic_name for topic in request.topics]})]
 
 
-ALTER_SHARE_OFFSETS = Audited[m.AlterShareGroupOffsetsRequest, m.AlterShareGroupOffsetsResponse](
+ALTER_SHARE_OFFSETS = AuditSpec[m.AlterShareGroupOffsetsRequest, m.AlterShareGroupOffsetsResponse](
     "group_change",
     "reset-offsets",
     _share_offset_changes,
@@ -485,7 +485,7 @@ ALTER_SHARE_OFFSETS = Audited[m.AlterShareGroupOffsetsRequest, m.AlterShareGroup
         )
     ],
 )
-DELETE_SHARE_OFFSETS = Audited[m.DeleteShareGroupOffsetsRequest, m.DeleteShareGroupOffsetsResponse](
+DELETE_SHARE_OFFSETS = AuditSpec[m.DeleteShareGroupOffsetsRequest, m.DeleteShareGroupOffsetsResponse](
     "group_change",
     "delete-offsets",
     _share_offset_changes,
@@ -493,7 +493,7 @@ DELETE_SHARE_OFFSETS = Audited[m.DeleteShareGroupOffsetsRequest, m.DeleteShareGr
         ChangeOutcome(f"group:{request.group_id}", _first_error_code([response, *response.responses]))
     ],
 )
-WRITE_TXN_MARKERS = Audited[m.WriteTxnMarkersRequest, m.WriteTxnMarkersResponse](
+WRITE_TXN_MARKERS = AuditSpec[m.WriteTxnMarkersRequest, m.WriteTxnMarkersResponse](
     "records_delete",
     "abort-transaction",
     lambda request, _version: [
@@ -514,7 +514,7 @@ WRITE_TXN_MARKERS = Audited[m.WriteTxnMarkersRequest, m.WriteTxnMarkersResponse]
     ],
 )
 
-ELECT_LEADERS = Audited[m.ElectLeadersRequest, m.ElectLeadersResponse](
+ELECT_LEADERS = AuditSpec[m.ElectLeadersRequest, m.ElectLeadersResponse](
     "cluster_change",
     "elect-leaders",
     lambda request, _version: [
@@ -529,7 +529,7 @@ ELECT_LEADERS = Audited[m.ElectLeadersRequest, m.ElectLeadersResponse](
         or [ChangeOutcome("cluster", int(response.error_code))]
     ),
 )
-ALTER_PARTITION_REASSIGNMENTS = Audited[
+ALTER_PARTITION_REASSIGNMENTS = AuditSpec[
     m.AlterPartitionReassignmentsRequest, m.AlterPartitionReassignmentsResponse
 ](
     "cluster_change",
@@ -552,7 +552,7 @@ ALTER_PARTITION_REASSIGNMENTS = Audited[
         or [ChangeOutcome("cluster", int(response.error_code))]
     ),
 )
-UPDATE_FEATURES = Audited[m.UpdateFeaturesRequest, m.UpdateFeaturesResponse](
+UPDATE_FEATURES = AuditSpec[m.UpdateFeaturesRequest, m.UpdateFeaturesResponse](
     "cluster_change",
     "upgrade",
     lambda request, _version: [
@@ -564,7 +564,7 @@ UPDATE_FEATURES = Audited[m.UpdateFeaturesRequest, m.UpdateFeaturesResponse](
         for update in request.feature_updates
     ],
 )
-UNREGISTER_BROKER = Audited[m.UnregisterBrokerRequest, m.UnregisterBrokerResponse](
+UNREGISTER_BROKER = AuditSpec[m.UnregisterBrokerRequest, m.UnregisterBrokerResponse](
     "cluster_change",
     "remove",
     lambda request, _version: [Change(f"node:{request.broker_id}")],
@@ -583,7 +583,7 @@ def _create_token_changes(request: m.CreateDelegationTokenRequest, _version: int
     return [Change("delegation-token:new", {"owner": owner or "the requester"})]
 
 
-CREATE_DELEGATION_TOKEN = Audited[m.CreateDelegationTokenRequest, m.CreateDelegationTokenResponse](
+CREATE_DELEGATION_TOKEN = AuditSpec[m.CreateDelegationTokenRequest, m.CreateDelegationTokenResponse](
     "token_change",
     "create",
     _create_token_changes,
@@ -595,7 +595,7 @@ CREATE_DELEGATION_TOKEN = Audited[m.CreateDelegationTokenRequest, m.CreateDelega
 
 def audit_token_by_secret(
     action: str, id_of: Callable[[bytes], str | None]
-) -> Audited[
+) -> AuditSpec[
     m.RenewDelegationTokenRequest | m.ExpireDelegationTokenRequest,
     m.RenewDelegationTokenResponse | m.ExpireDelegationTokenResponse,
 ]:
@@ -608,7 +608,7 @@ def audit_token_by_secret(
     def named(secret: bytes) -> str:
         return f"delegation-token:{id_of(secret) or 'unknown'}"
 
-    return Audited(
+    return AuditSpec(
         "token_change",
         action,
         lambda request, _version: [Change(named(request.hmac))],
@@ -625,7 +625,7 @@ def _quota_resource(
     )
 
 
-ALTER_CLIENT_QUOTAS = Audited[m.AlterClientQuotasRequest, m.AlterClientQuotasResponse](
+ALTER_CLIENT_QUOTAS = AuditSpec[m.AlterClientQuotasRequest, m.AlterClientQuotasResponse](
     "quota_change",
     "alter",
     lambda request, _version: (

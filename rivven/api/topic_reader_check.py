@@ -13,7 +13,7 @@ from rivven.cluster.metadata.image import MetadataImage
 from rivven.cluster.metadata.topic_names import GROUP_TOPIC
 from rivven.cluster.metadata.topic_settings import PROTECTION, WHILE_READ
 from rivven.cluster.metadata.topic_state import Topic
-from rivven.cluster.peer_interfaces import Buffers, Call, Links, decoded
+from rivven.cluster.peer_interfaces import Buffers, Call, PeerCalls, decoded
 from rivven.core.time_slices import iterate_with_pauses
 from rivven.errors import ErrorCode, RivvenError
 from rivven.groups.groups import GroupMachine
@@ -30,7 +30,7 @@ _Topics = list[tuple[UUID, str]]
 class TopicReaders:
     """Asks the coordinators whether groups read a topic. It names no group, which could be confidential."""
 
-    def __init__(self, node_id: int, groups: GroupCoordinator, links: Links | None) -> None:
+    def __init__(self, node_id: int, groups: GroupCoordinator, links: PeerCalls | None) -> None:
         self._node_id = node_id
         self._groups = groups
         self._links = links

@@ -21,7 +21,7 @@ from rivven.config.quotas import RateConfig
 from rivven.identity.connection_admission import Admission
 from rivven.records.limits import RecordLimits
 from rivven.rights.allowed_networks import AllowedNetworks
-from rivven.rights.connection_throttle import Arrivals, CreationRate
+from rivven.rights.connection_throttle import ConnectionThrottle, CreationRate
 from rivven.rights.quotas import Quotas, RequestRate, RequestRates
 from rivven.telemetry import Metrics
 from rivven.types import QuotaEntity
@@ -104,13 +104,13 @@ class Limiting:
 
         metadata.on_commit(on_commit)
 
-    def connection_rules(self, listener: ListenerConfig) -> Arrivals:
+    def connection_rules(self, listener: ListenerConfig) -> ConnectionThrottle:
         """The rules for new connections of a listener."""
         allowlist = self._config.security.ip_allowlist
         groups = [allowlist.cidrs] if allowlist.enabled else []
         if listener.allowed_cidrs:
             groups.append(listener.allowed_cidrs)
-        return Arrivals(AllowedNetworks(groups), self.quotas, self._rate)
+        return ConnectionThrottle(AllowedNetworks(groups), self.quotas, self._rate)
 
 
 def request_rates(config: Config) -> RequestRates:

@@ -27,7 +27,7 @@ from rivven.cluster.metadata.partition_state import NO_LEADER, PartitionRow
 from rivven.cluster.metadata.placement import RecoverCluster
 from rivven.cluster.metadata.replica_history import Holders, TopicHolders
 from rivven.cluster.metadata.topics import BrokerConfigsChanged, Placed
-from rivven.cluster.peer_interfaces import Links
+from rivven.cluster.peer_interfaces import PeerCalls
 from rivven.cluster.replicas import Replicas
 from rivven.config.models import Config
 from rivven.core.start_failures import ExitCode, StartFailed
@@ -52,7 +52,7 @@ async def bootstrap_cluster(
     config_path: Path | None,
     storage: Storage,
     file: MemberFile,
-    links: Links,
+    links: PeerCalls,
     clock: Clock,
     *,
     alone: bool,
@@ -112,7 +112,7 @@ async def bootstrap_cluster(
 
 
 def _import_security_state(
-    image: MetadataImage, node: Node, storage: Storage, replicas: Replicas, links: Links
+    image: MetadataImage, node: Node, storage: Storage, replicas: Replicas, links: PeerCalls
 ) -> None:
     """Copy the audit trail's last hash, the secrets and the key claims into a new
     cluster's first snapshot.

@@ -18,7 +18,7 @@ from rivven.app.missing_data_check import require_data
 from rivven.app.storage import Storage
 from rivven.clock import Clock, SystemClock
 from rivven.cluster.metadata.controller import MetadataMachine
-from rivven.cluster.metadata.effective_broker_configs import BrokerValues
+from rivven.cluster.metadata.effective_broker_configs import EffectiveBrokerConfigs
 from rivven.cluster.metadata.regions import NOWHERE, Location
 from rivven.cluster.metadata.service import MetadataRunner, MetadataService
 from rivven.cluster.metadata.topics import TopicEvent
@@ -32,7 +32,7 @@ from rivven.workers.pool import WorkerPool
 
 
 def new_state_machine(config: Config) -> MetadataMachine:
-    return MetadataMachine(BrokerValues(config.node.id, config.broker), topic_name_rule(config))
+    return MetadataMachine(EffectiveBrokerConfigs(config.node.id, config.broker), topic_name_rule(config))
 
 
 def make_metadata(

@@ -21,7 +21,7 @@ from rivven.identity.authenticator import AuthContext, AuthenticatorSource
 from rivven.identity.connection_admission import Admission
 from rivven.identity.sasl import SaslExchange
 from rivven.identity.sessions import Sessions
-from rivven.rights.connection_throttle import Arrivals
+from rivven.rights.connection_throttle import ConnectionThrottle
 from rivven.server.listener import ConnectionLimits, Listener, bind_sockets
 from rivven.telemetry import Metrics
 from rivven.tls.client_trust import ClientTrust
@@ -49,7 +49,7 @@ class Network:
         self,
         *,
         dispatch: Dispatch,
-        arrivals: Callable[[ListenerConfig], Arrivals],
+        arrivals: Callable[[ListenerConfig], ConnectionThrottle],
         admission: Admission,
         source: AuthenticatorSource,
         realms: LiveRealms,

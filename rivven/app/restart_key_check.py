@@ -52,7 +52,7 @@ from rivven.keys.login_turns import (
     lockable_logins,
     note_login_by_calls,
 )
-from rivven.keys.metered_provider import ObservedProvider
+from rivven.keys.metered_provider import MeteredProvider
 from rivven.keys.secrets import Secrets
 from rivven.keys.shredding.files import ErasureFiles
 from rivven.keys.shredding.record import MalformedErasure
@@ -346,7 +346,7 @@ def _remedy_for(error: KeyProviderError) -> str:
 
 
 def _open_and_check_keys(
-    config: Config, provider: ObservedProvider, order: KeyCheckOrder, result: KeyCheckResult
+    config: Config, provider: MeteredProvider, order: KeyCheckOrder, result: KeyCheckResult
 ) -> None:
     settings, data_dir = config.storage.encryption, str(config.data_dir)
     settings = settings.model_copy(update={"key_directory": settings.key_directory_of(config.data_dir)})
@@ -393,7 +393,7 @@ def _read_topics(
 
 
 def _unwrap_topics(
-    provider: ObservedProvider, topics: Sequence[StoredTopic], order: KeyCheckOrder, result: KeyCheckResult
+    provider: MeteredProvider, topics: Sequence[StoredTopic], order: KeyCheckOrder, result: KeyCheckResult
 ) -> None:
     context = KeyContext(order.cluster_id)
 
@@ -414,7 +414,7 @@ def _unwrap_topics(
         list(threads.map(unwrap, topics))
 
 
-def _default_key_claim(provider: ObservedProvider) -> str:
+def _default_key_claim(provider: MeteredProvider) -> str:
     try:
         return kek_claim_id(provider.name, provider.current_id(""))
     except KeyProviderError:

@@ -52,9 +52,9 @@ from rivven.workers.pool import CLIENT_PROCESSES_MAX, WorkerPool
 
 if TYPE_CHECKING:
     from rivven.app.cluster import Cluster
-    from rivven.cluster.peer_interfaces import Links, Membership
+    from rivven.cluster.peer_interfaces import Membership, PeerCalls
     from rivven.cluster.replication.unclean_elections import UncleanElections
-    from rivven.http.relay.in_process_client import Kafka
+    from rivven.http.relay.in_process_client import InProcessClient
     from rivven.identity.certificate_service import ClientCertificates
     from rivven.identity.oidc.oidc_service import Oidc
     from rivven.identity.removed_principal_cleanup import DepartureService
@@ -187,13 +187,13 @@ class Services:
         return RegionGuard(self.config.region_settings, lambda: self.metadata.image, self.trail, self.clock)
 
     @cached_property
-    def kafka_relay(self) -> Kafka:
-        from rivven.http.relay.in_process_client import Kafka
+    def kafka_relay(self) -> InProcessClient:
+        from rivven.http.relay.in_process_client import InProcessClient
 
-        return Kafka(self.questions, self.metadata)
+        return InProcessClient(self.questions, self.metadata)
 
     @property
-    def links(self) -> Links | None:
+    def links(self) -> PeerCalls | None:
         return self.cluster.links if self.cluster else None
 
     @property

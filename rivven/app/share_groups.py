@@ -9,7 +9,7 @@ from rivven.api.advertised_topology import Topology
 from rivven.api.api_table import Handler
 from rivven.api.memory_budget import MemoryBudget
 from rivven.api.topic_log_access import TopicHandles
-from rivven.cluster.peer_interfaces import Call, Links
+from rivven.cluster.peer_interfaces import Call, PeerCalls
 from rivven.groups.service import GroupCoordinator
 from rivven.protocol.api import ApiKey
 from rivven.telemetry import Metrics
@@ -21,7 +21,7 @@ if TYPE_CHECKING:
 def share_handler(
     coordinator: GroupCoordinator,
     handles: TopicHandles,
-    links: Links | None,
+    links: PeerCalls | None,
     topology: Topology,
     budget: MemoryBudget,
     metrics: Metrics,

@@ -9,7 +9,7 @@ if TYPE_CHECKING:
     from rivven.audit.trail import AuditTrail
     from rivven.clock import Clock
     from rivven.cluster.metadata.service import MetadataService
-    from rivven.cluster.peer_interfaces import Links, Membership
+    from rivven.cluster.peer_interfaces import Membership, PeerCalls
     from rivven.cluster.questions import Questions
     from rivven.cluster.replicas import Replicas
     from rivven.core.tasks import Tasks
@@ -49,7 +49,7 @@ class Node(Protocol):
     def clock(self) -> Clock: ...
 
     @property
-    def links(self) -> Links | None: ...
+    def links(self) -> PeerCalls | None: ...
 
     @property
     def membership(self) -> Membership | None: ...

@@ -116,7 +116,7 @@ class Roster(Protocol):
         ...
 
 
-class Links(Protocol):
+class PeerCalls(Protocol):
     """Authenticated and encrypted calls between nodes."""
 
     @property

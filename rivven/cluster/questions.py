@@ -27,7 +27,15 @@ from msgspec import Struct, msgpack
 
 from rivven import __version__
 from rivven.cluster.metadata.nodes import Nodes
-from rivven.cluster.peer_interfaces import UNREADABLE, Buffers, Call, Links, Unanswered, Unreachable, decoded
+from rivven.cluster.peer_interfaces import (
+    UNREADABLE,
+    Buffers,
+    Call,
+    PeerCalls,
+    Unanswered,
+    Unreachable,
+    decoded,
+)
 from rivven.errors import ErrorCode, InvalidRequest, RivvenError
 
 Answer = TypeVar("Answer")
@@ -97,7 +105,9 @@ class _Tagged(Struct):
 class Questions:
     """Asks nodes, and answers them. Only the event loop uses it. `links` returns None without a cluster."""
 
-    def __init__(self, node_id: int, links: Callable[[], Links | None], nodes: Callable[[], Nodes]) -> None:
+    def __init__(
+        self, node_id: int, links: Callable[[], PeerCalls | None], nodes: Callable[[], Nodes]
+    ) -> None:
         self.node_id = node_id
         self._links = links
         self._nodes = nodes

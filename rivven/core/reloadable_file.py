@@ -13,7 +13,7 @@ from rivven.telemetry import Metrics
 from rivven_shared.file_owners import why_failed
 
 
-class FollowedFile:
+class ReloadableFile:
     """A reloadable file. `key` is the setting that names it, and `none` the content for no entries."""
 
     def __init__(self, key: str, path: Path, bytes_max: int, none: str, metrics: Metrics) -> None:
@@ -49,5 +49,5 @@ class FollowedFile:
 
 
 def error_reason(error: OSError | ValueError) -> str:
-    """Returns the reason to show for an error of `FollowedFile.read`."""
+    """Returns the reason to show for an error of `ReloadableFile.read`."""
     return why_failed(error) if isinstance(error, OSError) else str(error)

@@ -16,7 +16,7 @@ from rivven.cluster.metadata.revocations import Revocations
 from rivven.cluster.metadata.service import MetadataService
 from rivven.config.models import Config
 from rivven.config.strict_yaml import decode_text
-from rivven.core.reloadable_file import FollowedFile, error_reason
+from rivven.core.reloadable_file import ReloadableFile, error_reason
 from rivven.core.start_failures import ExitCode, StartFailed
 from rivven.core.tasks import Tasks
 from rivven.core.watched_files import WatchedFiles
@@ -166,13 +166,13 @@ def configured_denials(config: Config) -> DeniedCertificates:
         ) from None
 
 
-def denied_file(config: Config, metrics: Metrics) -> FollowedFile | None:
+def denied_file(config: Config, metrics: Metrics) -> ReloadableFile | None:
     """The file that lists further denied certificates, if there is one."""
     path = config.auth.mtls.denied_file
-    return None if path is None else FollowedFile(DENIED_FILE, path, FILE_BYTES_MAX, "`# nobody`", metrics)
+    return None if path is None else ReloadableFile(DENIED_FILE, path, FILE_BYTES_MAX, "`# nobody`", metrics)
 
 
-def load_initial_denials(file: FollowedFile) -> DeniedCertificates:
+def load_initial_denials(file: ReloadableFile) -> DeniedCertificates:
     """Returns the denied certificates that the file lists at startup. Raises StartFailed."""
     try:
         return _read(file)
@@ -184,7 +184,7 @@ def load_initial_denials(file: FollowedFile) -> DeniedCertificates:
         ) from None
 
 
-def _read(file: FollowedFile) -> DeniedCertificates:
+def _read(file: ReloadableFile) -> DeniedCertificates:
     content = file.read()
     denied = parse_denied(decode_text(content).splitlines())
     file.taken(content)

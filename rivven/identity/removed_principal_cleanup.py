@@ -26,7 +26,7 @@ from rivven.cluster.metadata.service import MetadataService
 from rivven.cluster.metadata.token_records import TokenStored
 from rivven.cluster.metadata.tokens import RevokeToken, Tokens
 from rivven.cluster.metadata.users import ScramCredentials, ScramUpserted
-from rivven.cluster.peer_interfaces import Buffers, Call, Links, Peer, decoded
+from rivven.cluster.peer_interfaces import Buffers, Call, Peer, PeerCalls, decoded
 from rivven.config.models import Config
 from rivven.core.permission_actions import BUILT_IN_ROLES
 from rivven.core.private_files import write_private
@@ -116,7 +116,7 @@ class DepartureService:
         owners: TokenOwners,
         roles: RoleDirectory,
         metadata: MetadataService,
-        links: Links | None,
+        links: PeerCalls | None,
         clock: Clock,
         is_named_by_a_denial: Callable[[str], bool],
     ) -> None:
@@ -543,7 +543,7 @@ class DepartureService:
         ]
 
 
-async def _ask_older_node(links: Links, node_id: int, questions: Sequence[Question]) -> list[View]:
+async def _ask_older_node(links: PeerCalls, node_id: int, questions: Sequence[Question]) -> list[View]:
     """Asks a node of 0.7.0. One of 0.6.0 refuses this too, so nothing ends from here until it is upgraded."""
     claims: dict[Cause, Claims] = {}
     calls: dict[Cause, Call] = {"file": Call.FILE_NAMES, "disabled": Call.ENABLED_USERS}

@@ -16,7 +16,7 @@ from hashlib import pbkdf2_hmac
 from pathlib import Path
 
 from rivven.config.secrets import SecretReference
-from rivven.core.reloadable_file import FollowedFile, error_reason
+from rivven.core.reloadable_file import ReloadableFile, error_reason
 from rivven.core.start_failures import ExitCode, StartFailed
 from rivven.core.watched_files import WatchedFiles
 from rivven.identity.passwords import GENERATED_ITERATIONS, require_complexity, verifiers_of
@@ -62,7 +62,7 @@ class PasswordFiles:
 
 
 def read_users_file(
-    file: FollowedFile, passwords: PasswordFiles | None = None
+    file: ReloadableFile, passwords: PasswordFiles | None = None
 ) -> tuple[bytes, dict[str, FileUser], str | None]:
     """The content of a file, its users, and a warning when other users of the machine can read it.
 
@@ -84,13 +84,13 @@ def read_users_file(
     return content, users, open_to_others if mode & stat.S_IROTH else None
 
 
-def users_file(path: Path, metrics: Metrics) -> FollowedFile:
+def users_file(path: Path, metrics: Metrics) -> ReloadableFile:
     """The file that `auth.users_file` names."""
-    return FollowedFile("auth.users_file", path, FILE_BYTES_MAX, "`users: {}`", metrics)
+    return ReloadableFile("auth.users_file", path, FILE_BYTES_MAX, "`users: {}`", metrics)
 
 
 def load_initial_users(
-    file: FollowedFile, passwords: PasswordFiles | None = None
+    file: ReloadableFile, passwords: PasswordFiles | None = None
 ) -> tuple[bytes, dict[str, FileUser], str | None]:
     """Read the users file when the broker starts. Raises StartFailed if the file is invalid or insecure."""
     try:

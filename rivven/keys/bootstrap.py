@@ -18,7 +18,7 @@ from cryptography.hazmat.primitives.kdf.hkdf import HKDF
 
 from rivven.keys import key_file
 from rivven.keys.key_file import KeyFileRefused, disk_failures
-from rivven.keys.metered_provider import ObservedProvider
+from rivven.keys.metered_provider import MeteredProvider
 from rivven.log.files import Files
 from rivven_keys.provider import (
     BLOB_BYTES_MAX,
@@ -55,7 +55,7 @@ class MetadataKey:
         self._lock = threading.Lock()
 
     @classmethod
-    def load(cls, files: Files, path: str, provider: ObservedProvider, cluster_id: str) -> MetadataKey | None:
+    def load(cls, files: Files, path: str, provider: MeteredProvider, cluster_id: str) -> MetadataKey | None:
         """Unwraps the metadata key in `path`; None if the file is missing. Raises KeyProviderError."""
         content = _read(files, path)
         if content is None:
@@ -79,7 +79,7 @@ class MetadataKey:
 
     @classmethod
     def load_or_create(
-        cls, files: Files, path: str, provider: ObservedProvider, cluster_id: str, entropy: Entropy
+        cls, files: Files, path: str, provider: MeteredProvider, cluster_id: str, entropy: Entropy
     ) -> MetadataKey:
         """Like `load`, but creates the key and its file if they are missing. Raises KeyProviderError."""
         found = cls.load(files, path, provider, cluster_id)
@@ -131,7 +131,7 @@ class MetadataKey:
         """The key of the key store's copy in the bucket, 32 bytes."""
         return self._derive(_BACKUP)
 
-    def rewrap(self, provider: ObservedProvider) -> bool:
+    def rewrap(self, provider: MeteredProvider) -> bool:
         """Durably wrap the key under the newest KEK. Returns False if the file opens with that already.
 
         Raises KeyProviderError.

@@ -20,7 +20,7 @@ from typing import Final
 
 from rivven.keys.bootstrap import MetadataKey
 from rivven.keys.inventory import ENABLED, MISSING, PREVIOUS, UNKNOWN
-from rivven.keys.metered_provider import ObservedProvider
+from rivven.keys.metered_provider import MeteredProvider
 from rivven.keys.topic_keys import TopicKeys
 from rivven_keys.provider import KeyGone, KeyMismatch, KeyProviderError, KeyRefused, WrappedKey
 
@@ -28,7 +28,7 @@ _WORST_FIRST: Final = (MISSING, UNKNOWN, PREVIOUS, ENABLED)
 
 
 async def states_by_unwrapping(
-    provider: ObservedProvider, topic_keys: TopicKeys, metadata_key: MetadataKey
+    provider: MeteredProvider, topic_keys: TopicKeys, metadata_key: MetadataKey
 ) -> dict[str, str]:
     """Unwraps one key under each KEK in use, and returns the KEKs' states by id.
 
@@ -51,7 +51,7 @@ async def states_by_unwrapping(
     return states
 
 
-def _state_by_unwrap(provider: ObservedProvider, wrapped: WrappedKey, context: Mapping[str, str]) -> str:
+def _state_by_unwrap(provider: MeteredProvider, wrapped: WrappedKey, context: Mapping[str, str]) -> str:
     state = _state_at(provider.present(), wrapped, context)
     previous = provider.previous
     if state == ENABLED or previous is None:
@@ -63,7 +63,7 @@ def _state_by_unwrap(provider: ObservedProvider, wrapped: WrappedKey, context: M
     return {ENABLED: PREVIOUS, MISSING: state}.get(at_previous, UNKNOWN)
 
 
-def _state_at(provider: ObservedProvider, wrapped: WrappedKey, context: Mapping[str, str]) -> str:
+def _state_at(provider: MeteredProvider, wrapped: WrappedKey, context: Mapping[str, str]) -> str:
     if wrapped.provider != provider.name:
         return MISSING
     try:
@@ -75,7 +75,7 @@ def _state_at(provider: ObservedProvider, wrapped: WrappedKey, context: Mapping[
     return ENABLED
 
 
-def reported_state(provider: ObservedProvider, kek_id: str) -> str:
+def reported_state(provider: MeteredProvider, kek_id: str) -> str:
     """The state that the provider reports for a KEK. It blocks."""
     try:
         return provider.state(kek_id)

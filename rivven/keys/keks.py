@@ -23,7 +23,7 @@ from rivven.keys.former_keks import (
 )
 from rivven.keys.inventory import MISSING, UNKNOWN, KnownKek
 from rivven.keys.kek_states import combined_state, reported_state, states_by_unwrapping
-from rivven.keys.metered_provider import ObservedProvider
+from rivven.keys.metered_provider import MeteredProvider
 from rivven.keys.operations import Rotated
 from rivven.keys.shredding.files import ErasureFiles
 from rivven.keys.shredding.record import OldKek
@@ -40,7 +40,7 @@ class Keks:
 
     def __init__(
         self,
-        provider: ObservedProvider,
+        provider: MeteredProvider,
         topic_keys: TopicKeys,
         metadata_key: MetadataKey,
         files: ErasureFiles,
@@ -170,7 +170,7 @@ class Keks:
         """Raises KeyProviderError if the provider is a keyring whose passphrase has been replaced, or, for an
         operation that `changes` KEKs, one that cannot be written.
         """
-        if isinstance(self.provider, ObservedProvider) and (keyring := self.provider.keyring) is not None:
+        if isinstance(self.provider, MeteredProvider) and (keyring := self.provider.keyring) is not None:
             await asyncio.to_thread(keyring.check_changeable if changes else keyring.check_passphrase)
 
     async def keks_to_destroy(self, names: Sequence[str], used: Iterable[OldKek]) -> tuple[OldKek, ...]:
@@ -228,7 +228,7 @@ class Keks:
     async def _lost_kek_ids(self) -> set[str]:
         return {kek for record in losses_since_move(await self.former()) for kek in record.keks}
 
-    async def record_move(self, target: ObservedProvider) -> None:
+    async def record_move(self, target: MeteredProvider) -> None:
         """Records once for each move that `target.previous` has the KEKs used so far.
 
         Raises KeyProviderError.
@@ -311,7 +311,7 @@ class Keks:
         running = await asyncio.to_thread(self._files.store.operation)
         return frozenset([*pending, *([] if running is None else [str(running.get("id"))])])
 
-    async def provider_of(self, erasure_id: str) -> ObservedProvider:
+    async def provider_of(self, erasure_id: str) -> MeteredProvider:
         """The provider that has an erasure's KEKs. Raises KeyRefused if the broker has left it."""
         recorded = await self.former()
         location = next((each.provider for each in recorded if erasure_id in each.erasures), None)

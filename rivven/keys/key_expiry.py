@@ -10,7 +10,7 @@ from collections.abc import Callable, Collection
 from typing import Final
 
 from rivven.core.credential_expiries import DAY_MS, Expiries, Expiry, ExpiryList
-from rivven.keys.metered_provider import ObservedProvider
+from rivven.keys.metered_provider import MeteredProvider
 from rivven_keys.provider import KeyGone, KeyProviderError, ProviderUnavailable
 from rivven_shared.expiry_notice import notice_for
 
@@ -27,7 +27,7 @@ _DELETION_EFFECT: Final = "the records under this key are lost for good"
 def follow_key_expiries(
     expiries: ExpiryList,
     where: str,
-    provider: Callable[[], ObservedProvider | None],
+    provider: Callable[[], MeteredProvider | None],
     keks_in_use: Callable[[], Collection[str]],
 ) -> None:
     """Keeps a provider's ends in the list.
@@ -46,7 +46,7 @@ class KeyExpiries:
     def __init__(
         self,
         where: str,
-        provider: Callable[[], ObservedProvider | None],
+        provider: Callable[[], MeteredProvider | None],
         keks_in_use: Callable[[], Collection[str]],
     ) -> None:
         self._where = where
@@ -94,7 +94,7 @@ class KeyExpiries:
         unknown = [f"{name}: it is not known whether a key awaits deletion: the provider {why}"]
         return Expiries(list(self._deletions.values()), unknown if problem else ())
 
-    async def _poll_deletion_time(self, provider: ObservedProvider, name: str, kek_id: str) -> None:
+    async def _poll_deletion_time(self, provider: MeteredProvider, name: str, kek_id: str) -> None:
         at_ms = await asyncio.to_thread(provider.deletion_ms, kek_id)
         if at_ms is None:
             self._deletions.pop(kek_id, None)

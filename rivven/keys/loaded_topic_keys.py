@@ -42,9 +42,9 @@ from rivven.clock import Clock
 from rivven.core.tasks import Tasks
 from rivven.keys.key_file import KeyFileRefused
 from rivven.keys.key_store import FORMER_NAMES_MAX, KeyStore, StoredTopic
-from rivven.keys.metered_provider import ObservedProvider
-from rivven.keys.topic_keyring import Entropy, TopicRing, decode_ring, new_ring
-from rivven.log.encryption.sealed_topic_scan import Traces
+from rivven.keys.metered_provider import MeteredProvider
+from rivven.keys.topic_keyring import Entropy, TopicKeyring, decode_ring, new_ring
+from rivven.log.encryption.sealed_topic_scan import SealedTopicScan
 from rivven.workers.threads import Threads, run_on_worker
 from rivven_keys.provider import (
     KeyContext,
@@ -73,7 +73,7 @@ Each pause is shortened by up to half, at random.
 
 Pause = Callable[[float], Awaitable[None]]
 
-TracesOf = Callable[[Collection[UUID]], Traces]
+TracesOf = Callable[[Collection[UUID]], SealedTopicScan]
 """A function that finds which topics have directories and encrypted segments on the disk. It blocks and
 raises OSError.
 """
@@ -83,7 +83,7 @@ _log = logging.getLogger("rivven.keys")
 T = TypeVar("T")
 
 
-class HeldTopic:
+class LoadedTopicKeys:
     """The in-memory state of one topic's encryption keys. The unwrapped keys (`ring`) are replaced as a
     whole, so any thread may read them.
     """
@@ -108,7 +108,7 @@ class HeldTopic:
         self.topic_id = topic_id
         self.stored = stored
         """The wrapped keys, as the key store has them. None if it has none that can be read."""
-        self.ring: TopicRing | None = None
+        self.ring: TopicKeyring | None = None
         """The unwrapped keys, or None while they are not in memory."""
         self.opened_at = 0
         """Orders the topics by when the provider has last opened their wrapped keys. 0 is never."""
@@ -191,7 +191,7 @@ class HeldTopics:
         self,
         *,
         store: KeyStore,
-        provider: ObservedProvider,
+        provider: MeteredProvider,
         context: KeyContext,
         threads: Threads,
         tasks: Tasks,
@@ -200,7 +200,7 @@ class HeldTopics:
         pause: Pause,
         traces_of: TracesOf,
     ) -> None:
-        self.topics: dict[UUID, HeldTopic] = {}
+        self.topics: dict[UUID, LoadedTopicKeys] = {}
         self.abandoned_keks: frozenset[str] = frozenset()
         """The KEKs from which a rewrap has moved all keys, and which may be destroyed next.
 
@@ -226,9 +226,9 @@ class HeldTopics:
         """Reads the wrapped keys from the key store, without unwrapping them. Raises KeyProviderError."""
         stored, refused = await self.run(self.store.topics)
         for topic_id, topic in stored.items():
-            self.topics[topic_id] = HeldTopic(topic_id, topic)
+            self.topics[topic_id] = LoadedTopicKeys(topic_id, topic)
         for topic_id, reason in refused.items():
-            self.topics[topic_id] = HeldTopic(topic_id, file_error=reason)
+            self.topics[topic_id] = LoadedTopicKeys(topic_id, file_error=reason)
             _log.error("topic %s has no keys: %s", topic_id, reason)
 
     def close(self) -> None:
@@ -242,26 +242,26 @@ class HeldTopics:
         return await run_on_worker(self._threads, self._worker, job)
 
     @property
-    def waiting(self) -> list[HeldTopic]:
+    def waiting(self) -> list[LoadedTopicKeys]:
         """Topics whose keys are still unavailable."""
         return [topic for topic in self.topics.values() if not topic.settled]
 
-    def held(self, topic_id: UUID) -> HeldTopic:
+    def held(self, topic_id: UUID) -> LoadedTopicKeys:
         """Returns a topic's key state, creating an empty one on first use."""
         topic = self.topics.get(topic_id)
         if topic is None:
-            topic = self.topics[topic_id] = HeldTopic(topic_id)
+            topic = self.topics[topic_id] = LoadedTopicKeys(topic_id)
         return topic
 
     # -- one topic, whose lock the caller holds --------------------------------------------------------------
 
-    async def _reread_key_file(self, topic: HeldTopic) -> None:
+    async def _reread_key_file(self, topic: LoadedTopicKeys) -> None:
         """Re-reads a topic's key file if it was invalid or missing before. Raises KeyProviderError."""
         if (topic.file_error or topic.keys_lost) and topic.ring is None:
             topic.stored = await self.run(lambda: self.store.read_topic(topic.topic_id))
             topic.file_error = ""
 
-    async def mark_only_sealed(self, topic: HeldTopic, mark: bool) -> None:
+    async def mark_only_sealed(self, topic: LoadedTopicKeys, mark: bool) -> None:
         """Record durably whether a topic with keys is known to have no unencrypted segment. Raises
         KeyProviderError and then keeps the previous state.
         """
@@ -271,7 +271,7 @@ class HeldTopics:
             await self.run(partial(self.store.write_topic, changed))
             topic.stored = changed
 
-    async def open_ring(self, topic: HeldTopic) -> None:
+    async def open_ring(self, topic: LoadedTopicKeys) -> None:
         """Get a topic's keys into memory, if it has any; a file that was refused or missing is read again.
 
         Raises KeyProviderError.
@@ -287,7 +287,7 @@ class HeldTopics:
         topic.ring = decode_ring(content, stored.key_ids, stored.remote_ids)
         self.note_opened(topic)
 
-    def note_opened(self, topic: HeldTopic) -> None:
+    def note_opened(self, topic: LoadedTopicKeys) -> None:
         topic.opened_at = next(self._openings)
 
     async def file_is_intact(self, stored: StoredTopic) -> bool:
@@ -306,7 +306,7 @@ class HeldTopics:
             )
         return found == stored
 
-    async def opens(self, topic: HeldTopic, stored: StoredTopic, ring: TopicRing) -> bool:
+    async def opens(self, topic: LoadedTopicKeys, stored: StoredTopic, ring: TopicKeyring) -> bool:
         """Whether the present provider unwraps `stored` to `ring`. Raises ProviderUnavailable."""
         context = self._context.topic(topic.topic_id)
         opened = await self.run(partial(self.provider.opens, stored.wrapped, ring.encode(), context))
@@ -316,8 +316,8 @@ class HeldTopics:
 
     async def store_ring(
         self,
-        topic: HeldTopic,
-        ring: TopicRing,
+        topic: LoadedTopicKeys,
+        ring: TopicKeyring,
         key_name: str,
         created_ms: tuple[int, ...],
         *,
@@ -353,11 +353,11 @@ class HeldTopics:
                 ring.wipe()
             raise
         topic.ring = ring
-        self.note_opened(topic)  # `ObservedProvider.wrap` has unwrapped it.
+        self.note_opened(topic)  # `MeteredProvider.wrap` has unwrapped it.
         if old is not None and old is not ring:
             old.wipe()
 
-    async def _load_or_create(self, topic: HeldTopic, *, unwritten: bool) -> None:
+    async def _load_or_create(self, topic: LoadedTopicKeys, *, unwritten: bool) -> None:
         """Loads or creates a topic's keys. `unwritten` means that the topic has no data, and gets no
         unencrypted segment until this returns.
         """
@@ -393,7 +393,7 @@ class HeldTopics:
             if topic.writes_plain:  # Encryption was turned off during the call to the provider.
                 await self.mark_only_sealed(topic, False)
 
-    async def start_over(self, topic: HeldTopic) -> bool:
+    async def start_over(self, topic: LoadedTopicKeys) -> bool:
         """Gives new keys to a topic whose keys are lost, and returns False if they are not lost.
 
         The caller holds the topic's lock. Raises KeyProviderError.
@@ -407,7 +407,7 @@ class HeldTopics:
 
     # -- many topics -----------------------------------------------------------------------------------------
 
-    async def settle(self, topics: Sequence[HeldTopic]) -> None:
+    async def settle(self, topics: Sequence[LoadedTopicKeys]) -> None:
         """Load or create the keys of these topics, and retry the unavailable ones in the background."""
         await self._try_load_or_create(topics)
         if not self._retrying and not all(topic.settled for topic in topics):
@@ -415,7 +415,7 @@ class HeldTopics:
             self._tasks.spawn(self._retry(), "topic keys")
 
     async def process_concurrently(
-        self, topics: Sequence[HeldTopic], action: Callable[[HeldTopic], Awaitable[None]]
+        self, topics: Sequence[LoadedTopicKeys], action: Callable[[LoadedTopicKeys], Awaitable[None]]
     ) -> ProviderUnavailable | None:
         """Process topics CALLS_MAX at a time. Stop when the provider is unreachable, because thousands of
         failing requests would keep it from recovering."""
@@ -433,7 +433,7 @@ class HeldTopics:
         await asyncio.gather(*(take() for _ in range(min(CALLS_MAX, len(left)))))
         return outage
 
-    async def _try_load_or_create(self, topics: Sequence[HeldTopic]) -> None:
+    async def _try_load_or_create(self, topics: Sequence[LoadedTopicKeys]) -> None:
         # Clear `only_sealed` for all plain topics first: a provider outage stops the next step early.
         await self.process_concurrently(
             [topic for topic in topics if topic.writes_plain and topic.only_sealed], self._allow_plain
@@ -459,13 +459,13 @@ class HeldTopics:
                 "no keys for %d topic(s), which cannot be used until there are: %s", len(waiting), outage
             )
 
-    async def _allow_plain(self, topic: HeldTopic) -> None:
+    async def _allow_plain(self, topic: LoadedTopicKeys) -> None:
         async with topic.lock:
             if topic.writes_plain and not topic.wiped:
                 with suppress(KeyProviderError):  # `_load_or_create` gets the same error, and records it.
                     await self.mark_only_sealed(topic, False)
 
-    async def _find_lost_and_empty(self, topics: Sequence[HeldTopic]) -> set[HeldTopic]:
+    async def _find_lost_and_empty(self, topics: Sequence[LoadedTopicKeys]) -> set[LoadedTopicKeys]:
         """Sets `keys_lost` on topics with encrypted segments but no keys. Returns those with no data on disk.
 
         Raises ProviderUnavailable.
@@ -481,7 +481,7 @@ class HeldTopics:
         if not without:
             return set()
 
-        def job() -> Traces:
+        def job() -> SealedTopicScan:
             try:
                 return self._traces_of([topic.topic_id for topic in without])
             except OSError as error:
@@ -495,7 +495,7 @@ class HeldTopics:
             topic.keys_lost = topic.stored is None and topic.topic_id in traces.sealed
         return {topic for topic in without if topic.topic_id not in traces.present}
 
-    async def _load_or_record_failure(self, topic: HeldTopic, *, unwritten: bool) -> None:
+    async def _load_or_record_failure(self, topic: LoadedTopicKeys, *, unwritten: bool) -> None:
         try:
             await self._load_or_create(topic, unwritten=unwritten)
         except ProviderUnavailable:
@@ -521,7 +521,7 @@ class HeldTopics:
             self._retrying = False
 
 
-def _former_names(topic: HeldTopic, key_name: str) -> tuple[str, ...]:
+def _former_names(topic: LoadedTopicKeys, key_name: str) -> tuple[str, ...]:
     """Returns the other key names that have wrapped the topic's keys so far. Raises KeyRefused."""
     if topic.being_shredded:
         raise KeyRefused("the topic is being shredded, so its keys are not wrapped again")

@@ -11,7 +11,7 @@ from typing import Any, Final
 
 from rivven.config.storage import BUILT_IN_SOURCES, EncryptionConfig, provider_location
 from rivven.core.plugin_lookup import Extensions, UnknownExtension
-from rivven.keys.metered_provider import ObservedProvider
+from rivven.keys.metered_provider import MeteredProvider
 from rivven_keys.provider import ENTRY_POINTS, KeyProviderError, KeyRefused
 
 PROVIDERS: Final = Extensions(
@@ -66,7 +66,7 @@ def load_provider(
     *,
     read_only: bool = False,
     section_key: str = _SECTION,
-) -> ObservedProvider:
+) -> MeteredProvider:
     """Creates the provider of `storage.encryption`, together with the previous one.
 
     A factory without `Settings` gets that section with `key_directory` set. With `read_only`, a keyring is
@@ -83,10 +83,10 @@ def load_provider(
         )
     factory = load_factory(config, providers)
     if (built := _build_with_settings(factory, config, section_key)) is not None:
-        return ObservedProvider(built, provider_location(config), config.key_names, previous)
+        return MeteredProvider(built, provider_location(config), config.key_names, previous)
     options = {"read_only": True} if read_only and config.key_source == "file" else {}
     try:
-        return ObservedProvider(
+        return MeteredProvider(
             factory(section, **options), provider_location(config), config.key_names, previous
         )
     except KeyProviderError:

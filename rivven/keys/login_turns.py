@@ -29,7 +29,7 @@ from rivven.cluster.node_reports import LoginReport, ReportLogins
 from rivven.cluster.questions import Questions
 from rivven.config.secrets import SecretReference
 from rivven.config.storage import BUILT_IN_SOURCES, EncryptionConfig
-from rivven.keys.metered_provider import OPERATIONS, ObservedProvider
+from rivven.keys.metered_provider import OPERATIONS, MeteredProvider
 from rivven_keys.logins import LOGINS, SHORT_MARK, Attempt, Login, Logins, approle_login, digest, token_login
 from rivven_keys.settings import Pkcs11Settings, VaultSettings
 
@@ -145,7 +145,7 @@ def installed_login(settings: EncryptionConfig) -> Login | None:
     return Login(digest(settings.key_source), digest(*_values_of(settings.options))[:SHORT_MARK])
 
 
-def note_login_by_calls(login: Login, provider: ObservedProvider) -> None:
+def note_login_by_calls(login: Login, provider: MeteredProvider) -> None:
     """Records the login of a provider from a package, which counts as refused if no call has succeeded."""
     if any(provider.calls(operation, "ok") for operation in OPERATIONS):
         LOGINS.note(login, refused=False)

@@ -47,7 +47,7 @@ _OUTCOME_OF: Final = (
 T = TypeVar("T")
 
 
-class ObservedProvider:
+class MeteredProvider:
     """A `KeyProvider` and `KeyLifecycle` that wraps another provider, and is thread-safe if that one is."""
 
     def __init__(
@@ -55,7 +55,7 @@ class ObservedProvider:
         provider: BuiltInProvider,
         location: str = "",
         key_names: Mapping[str, str] | None = None,
-        previous: ObservedProvider | None = None,
+        previous: MeteredProvider | None = None,
     ) -> None:
         self._provider = provider
         self.location = location
@@ -70,7 +70,7 @@ class ObservedProvider:
         self.refusal = ""
         """Why this node may not rotate or destroy the provider's keys; empty if it may."""
 
-    def adopt(self, other: ObservedProvider) -> None:
+    def adopt(self, other: MeteredProvider) -> None:
         """Exchanges providers with `other`, which the caller closes once running calls have ended."""
         # A thread may unwrap between these lines, so the provider that is left must be a fallback first.
         self.previous, other.previous = other.previous, self.previous
@@ -78,7 +78,7 @@ class ObservedProvider:
         self._key_names, other._key_names = other._key_names, self._key_names
         self.location, other.location = other.location, self.location
 
-    def present(self) -> ObservedProvider:
+    def present(self) -> MeteredProvider:
         """The present provider without the previous one. Its calls are counted here."""
         alone = copy.copy(self)
         alone.previous = None

@@ -18,7 +18,7 @@ from rivven.config.load import ConfigError
 from rivven.config.models import Config
 from rivven.config.storage import EncryptionConfig
 from rivven.keys.keyring_file import keyring_path
-from rivven.keys.metered_provider import ObservedProvider
+from rivven.keys.metered_provider import MeteredProvider
 from rivven.keys.operations import KeyringSealing
 from rivven_keys.keyring_file import KeyringFile
 from rivven_keys.provider import KeyProviderError, KeyRefused
@@ -53,7 +53,7 @@ class LivePassphrase:
     """Has a running node take over the passphrase that its next start would read."""
 
     def __init__(
-        self, provider: ObservedProvider, node: int, read_config: Callable[[], Awaitable[Config]]
+        self, provider: MeteredProvider, node: int, read_config: Callable[[], Awaitable[Config]]
     ) -> None:
         self._provider = provider
         self._node = node

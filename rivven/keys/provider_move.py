@@ -44,7 +44,7 @@ from rivven.keys.keks import Keks
 from rivven.keys.key_store_backup import StoreCopies
 from rivven.keys.keyring_file import create_keyring_if_missing, keyring_path
 from rivven.keys.loader import load_provider
-from rivven.keys.metered_provider import ObservedProvider
+from rivven.keys.metered_provider import MeteredProvider
 from rivven.keys.operations import KeyOperationRefused, Moved
 from rivven.keys.topic_keys import TopicKeys
 from rivven_keys.keyring import is_key_name
@@ -150,7 +150,7 @@ class ProviderMove:
         return {tenant.key for tenant in tenants if tenant.key and tenant.state != "erasing"}
 
     def _check(
-        self, wanted: ObservedProvider, settings: EncryptionConfig, names: list[str], dry_run: bool
+        self, wanted: MeteredProvider, settings: EncryptionConfig, names: list[str], dry_run: bool
     ) -> dict[str, WrappedKey]:
         """Wraps and unwraps a key as a test under each name. A keyring gets what it lacks. It blocks."""
         if wanted.name == "file":
@@ -175,7 +175,7 @@ class ProviderMove:
         self._check_provider_differs(wanted)
         return test_keys
 
-    def _check_provider_differs(self, wanted: ObservedProvider) -> None:
+    def _check_provider_differs(self, wanted: MeteredProvider) -> None:
         """Refuses the old key under another path or address, as the operator will destroy the old one."""
         previous, plain = wanted.previous, os.urandom(32)
         assert previous is not None
@@ -200,7 +200,7 @@ class ProviderMove:
                         f" {test_key.key_id}: correct storage.encryption.key_names"
                     )
 
-    async def _move_with_audit(self, target: ObservedProvider, to_adopt: ObservedProvider | None) -> Moved:
+    async def _move_with_audit(self, target: MeteredProvider, to_adopt: MeteredProvider | None) -> Moved:
         assert target.previous is not None
         details: dict[str, Fact] = {
             "operation": "move",
@@ -217,7 +217,7 @@ class ProviderMove:
         await self._trail.result(event(SUCCESS))
         return moved
 
-    async def _move(self, previous: ObservedProvider, to_adopt: ObservedProvider | None) -> Moved:
+    async def _move(self, previous: MeteredProvider, to_adopt: MeteredProvider | None) -> Moved:
         await self._keks.record_move(to_adopt or self._provider)
         if to_adopt is not None:
             if to_adopt.location != self._provider.location:
@@ -243,7 +243,7 @@ class ProviderMove:
 
     def _result(
         self,
-        target: ObservedProvider,
+        target: MeteredProvider,
         moved: int = 0,
         unchanged: int = 0,
         bucket_problem: str = "",
@@ -264,7 +264,7 @@ class ProviderMove:
         )
 
 
-def _create_names(keyring: ObservedProvider, names: Iterable[str]) -> None:
+def _create_names(keyring: MeteredProvider, names: Iterable[str]) -> None:
     for name in names:
         try:
             keyring.current_id(name)
@@ -272,7 +272,7 @@ def _create_names(keyring: ObservedProvider, names: Iterable[str]) -> None:
             keyring.rotate(name)
 
 
-def _unusable_key_message(provider: ObservedProvider, name: str, why: str) -> str:
+def _unusable_key_message(provider: MeteredProvider, name: str, why: str) -> str:
     if not name:
         return f"{provider.location} cannot be used: {why}"
     return (

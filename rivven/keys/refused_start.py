@@ -20,7 +20,7 @@ from rivven.core.private_files import write_private
 from rivven.core.start_failures import ExitCode, StartFailed
 from rivven.keys.loader import FactoryFailed
 from rivven.keys.login_turns import installed_login, lockable_logins, note_login_by_calls
-from rivven.keys.metered_provider import ObservedProvider
+from rivven.keys.metered_provider import MeteredProvider
 from rivven_keys.logins import LOGINS, PAUSE_SECONDS, Login, digest
 from rivven_keys.provider import KeyProviderError, KeyRefused
 
@@ -44,7 +44,7 @@ def require_untried_login(settings: EncryptionConfig, now_ms: int) -> None:
         raise StartFailed(reason, _hint(settings), ExitCode.KEYS)
 
 
-def mark_refused_logins(settings: EncryptionConfig, provider: ObservedProvider, failure: StartFailed) -> None:
+def mark_refused_logins(settings: EncryptionConfig, provider: MeteredProvider, failure: StartFailed) -> None:
     """Records the logins that were refused in a failed start, if any, and says so in the failure's hint."""
     if (installed := installed_login(settings)) is not None:
         note_login_by_calls(installed, provider)

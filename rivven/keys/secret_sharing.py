@@ -19,7 +19,7 @@ from cryptography.hazmat.primitives.ciphers.aead import AESGCM
 
 from rivven.cluster.metadata.service import MetadataService
 from rivven.cluster.metadata.shared_secrets import SharedSecret, SharedSecrets, ShareSecret, secret_digest
-from rivven.cluster.peer_interfaces import Links
+from rivven.cluster.peer_interfaces import PeerCalls
 from rivven.core.tasks import wait_for_event
 from rivven.errors import RivvenError
 from rivven.keys.secrets import Secrets
@@ -31,7 +31,7 @@ _PURPOSE = b"shared secrets"
 _NONCE_BYTES = 12
 
 
-def sealed_secret(name: str, secret: bytes, links: Links) -> SharedSecret:
+def sealed_secret(name: str, secret: bytes, links: PeerCalls) -> SharedSecret:
     sealed = {}
     for secret_id, key in links.derived_keys(_PURPOSE).items():
         nonce = os.urandom(_NONCE_BYTES)
@@ -39,7 +39,7 @@ def sealed_secret(name: str, secret: bytes, links: Links) -> SharedSecret:
     return SharedSecret(name, secret_digest(secret), sealed)
 
 
-def _decrypt_secret(shared: SharedSecret, links: Links) -> bytes | None:
+def _decrypt_secret(shared: SharedSecret, links: PeerCalls) -> bytes | None:
     for secret_id, key in links.derived_keys(_PURPOSE).items():
         if sealed := shared.sealed.get(secret_id):
             with suppress(InvalidTag, ValueError):
@@ -58,7 +58,7 @@ class SecretSharing:
         kept: Secrets,
         users: Mapping[str, Callable[[bytes], None]],
         metadata: MetadataService,
-        links: Links,
+        links: PeerCalls,
     ) -> None:
         self._kept = kept
         self._users = users

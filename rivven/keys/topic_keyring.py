@@ -81,7 +81,7 @@ class TopicKey:
 
     def encoded(self) -> bytes:
         """Returns this key as bytes, in the form in which it is stored among the topic's keys
-        (`TopicRing.encode`).
+        (`TopicKeyring.encode`).
         """
         return self.key_id + bytes(self._secret)
 
@@ -90,7 +90,7 @@ class TopicKey:
         self._secret[:] = bytes(len(self._secret))
 
 
-class TopicRing:
+class TopicKeyring:
     """All keys of one topic. Immutable, so any thread may read it; a change makes a new ring."""
 
     __slots__ = ("_by_id", "keys", "remote_ids")
@@ -117,17 +117,17 @@ class TopicRing:
         """Returns all the topic's keys as bytes, for the key provider to wrap."""
         return b"".join((bytes((_VERSION, len(self.keys))), *(key.encoded() for key in self.keys)))
 
-    def renewed(self, entropy: Entropy) -> TopicRing:
+    def renewed(self, entropy: Entropy) -> TopicKeyring:
         """Returns a copy of the topic's keys with a newly generated key added. Raises KeyRefused if there are
         too many.
         """
-        return TopicRing([*self._copy_keys_for_append(), _new_key(entropy)], self.remote_ids)
+        return TopicKeyring([*self._copy_keys_for_append(), _new_key(entropy)], self.remote_ids)
 
-    def with_remote(self, key: TopicKey) -> TopicRing:
+    def with_remote(self, key: TopicKey) -> TopicKeyring:
         """Returns a copy of the topic's keys with a key for the bucket's objects added. Raises KeyRefused if
         there are too many.
         """
-        return TopicRing([key.copy(), *self._copy_keys_for_append()], (key.key_id, *self.remote_ids))
+        return TopicKeyring([key.copy(), *self._copy_keys_for_append()], (key.key_id, *self.remote_ids))
 
     def _copy_keys_for_append(self) -> list[TopicKey]:
         if len(self.keys) >= KEYS_MAX:
@@ -136,10 +136,10 @@ class TopicRing:
             )
         return [key.copy() for key in self.keys]
 
-    def without(self, key_ids: Iterable[bytes]) -> TopicRing:
+    def without(self, key_ids: Iterable[bytes]) -> TopicKeyring:
         """Returns a copy of the topic's keys without the given ones. The newest key always stays."""
         gone = set(key_ids) - {self.newest.key_id}
-        return TopicRing([key.copy() for key in self.keys if key.key_id not in gone], self.remote_ids)
+        return TopicKeyring([key.copy() for key in self.keys if key.key_id not in gone], self.remote_ids)
 
     def create(
         self, topic_id: UUID, partition: int, algorithm: int, entropy: Entropy
@@ -177,9 +177,9 @@ class TopicRing:
             key.wipe()
 
 
-def new_ring(entropy: Entropy) -> TopicRing:
-    """Generates a topic's first key, and returns it as the topic's set of keys (`TopicRing`)."""
-    return TopicRing([_new_key(entropy)])
+def new_ring(entropy: Entropy) -> TopicKeyring:
+    """Generates a topic's first key, and returns it as the topic's set of keys (`TopicKeyring`)."""
+    return TopicKeyring([_new_key(entropy)])
 
 
 def new_remote_key(number: int, entropy: Entropy) -> TopicKey:
@@ -189,7 +189,7 @@ def new_remote_key(number: int, entropy: Entropy) -> TopicKey:
     return TopicKey(number.to_bytes(4, "big") + entropy(KEY_ID_BYTES - 4), bytearray(entropy(DATA_KEY_BYTES)))
 
 
-def decode_ring(content: bytes, key_ids: tuple[bytes, ...], remote_ids: Iterable[bytes] = ()) -> TopicRing:
+def decode_ring(content: bytes, key_ids: tuple[bytes, ...], remote_ids: Iterable[bytes] = ()) -> TopicKeyring:
     """Decodes a topic's unwrapped keys, and checks them against the key file's `key_ids`. Raises
     KeyMismatch.
     """
@@ -197,7 +197,7 @@ def decode_ring(content: bytes, key_ids: tuple[bytes, ...], remote_ids: Iterable
     if len(content) < 2 or content[0] != _VERSION or len(content) != 2 + content[1] * size:
         raise KeyMismatch("the unwrapped data holds no topic keys of a format this version reads")
     parts = [content[at : at + size] for at in range(2, len(content), size)]
-    ring = TopicRing([decode_key(part) for part in parts], remote_ids)
+    ring = TopicKeyring([decode_key(part) for part in parts], remote_ids)
     if ring.key_ids != key_ids:
         ring.wipe()
         raise KeyMismatch("the wrapped topic keys are not those that the file names")

@@ -34,9 +34,9 @@ from rivven.errors import StorageFailed
 from rivven.keys.bootstrap import MetadataKey
 from rivven.keys.data_keys import DataKeys
 from rivven.keys.key_store import KeyStore, StoredTopic
-from rivven.keys.loaded_topic_keys import HeldTopic, HeldTopics, Pause, TracesOf
-from rivven.keys.metered_provider import ObservedProvider
-from rivven.keys.topic_keyring import Entropy, TopicKey, TopicRing, new_ring
+from rivven.keys.loaded_topic_keys import HeldTopics, LoadedTopicKeys, Pause, TracesOf
+from rivven.keys.metered_provider import MeteredProvider
+from rivven.keys.topic_keyring import Entropy, TopicKey, TopicKeyring, new_ring
 from rivven.log.encryption.sealing import ALGORITHMS, DataKey, KeyUnavailable, Sealer, SegmentHeader
 from rivven.workers.threads import Threads
 from rivven_keys.provider import (
@@ -94,7 +94,7 @@ class TopicKeys:
         self,
         *,
         store: KeyStore,
-        provider: ObservedProvider,
+        provider: MeteredProvider,
         metadata_key: MetadataKey,
         context: KeyContext,
         settings: KeySettings,
@@ -234,7 +234,7 @@ class TopicKeys:
         topic = self._held.topics.get(topic_id)
         return "" if topic is None else topic.file_error or topic.failure
 
-    def _require_keyring(self, topic_id: UUID) -> TopicRing:
+    def _require_keyring(self, topic_id: UUID) -> TopicKeyring:
         topic = self._held.topics.get(topic_id)
         ring = None if topic is None else topic.ring
         if ring is None:
@@ -370,13 +370,13 @@ class TopicKeys:
             await self._held.settle([topic])
         return not topic.writes_plain
 
-    def _require_topic(self, topic_id: UUID) -> HeldTopic:
+    def _require_topic(self, topic_id: UUID) -> LoadedTopicKeys:
         topic = self._held.topics.get(topic_id)
         if topic is None:
             raise KeyUnavailable("the topic has no keys")
         return topic
 
-    async def _loaded_keys(self, topic: HeldTopic) -> tuple[StoredTopic, TopicRing]:
+    async def _loaded_keys(self, topic: LoadedTopicKeys) -> tuple[StoredTopic, TopicKeyring]:
         """Returns a topic's loaded keys. The caller must hold the topic's lock. Raises StorageFailed."""
         await self._held.open_ring(topic)
         if topic.stored is None or topic.ring is None:
@@ -441,7 +441,7 @@ class TopicKeys:
         return len(self._held.waiting)
 
     def waiting(self, only: Container[str] | None = None) -> dict[UUID, str]:
-        """The topics whose keys are unavailable, with the reasons. For `only`, see `HeldTopic.may_use`."""
+        """The topics whose keys are unavailable, and why. For `only`, see `LoadedTopicKeys.may_use`."""
         waiting = (topic for topic in self._held.waiting if topic.may_use(only))
         return {topic.topic_id: topic.file_error or topic.failure for topic in waiting}
 
@@ -481,7 +481,7 @@ class TopicKeys:
         # An operator may have gone back to a KEK that an earlier rewrap left.
         self._held.abandoned_keks -= set(newest.values())
 
-        async def each(topic: HeldTopic) -> None:
+        async def each(topic: LoadedTopicKeys) -> None:
             nonlocal moved, unchanged
             try:
                 if await self._rewrap_topic(topic, newest):
@@ -523,7 +523,7 @@ class TopicKeys:
             async with topic.lock:
                 continue
 
-    async def _rewrap_topic(self, topic: HeldTopic, newest: Mapping[str, str]) -> bool:
+    async def _rewrap_topic(self, topic: LoadedTopicKeys, newest: Mapping[str, str]) -> bool:
         """Wrap one topic's keys under the `newest` KEK of their key name. Returns False if there was nothing
         to do.
         """

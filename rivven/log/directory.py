@@ -667,7 +667,7 @@ def _refuse_damaged_ends() -> Iterator[None]:
         raise DirectoryRefused(error.message, removal_hint) from None
 
 
-def _survey_wal(files: Files, path: str) -> wal_inspection.WalSurvey | None:
+def _survey_wal(files: Files, path: str) -> wal_inspection.WalInspection | None:
     """The write-ahead log that this start must replay or remove, if any. Raises DirectoryRefused."""
     try:
         wal = wal_inspection.inspect_wal(files, path)

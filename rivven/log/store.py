@@ -68,7 +68,7 @@ from rivven.log.recovery import open_clean
 from rivven.log.segment import UNKNOWN_TIMESTAMP, Segment
 from rivven.log.segment_index import companion_files
 from rivven.log.segment_scan import BatchDamaged
-from rivven.log.tail_cache import HotTail
+from rivven.log.tail_cache import TailCache
 from rivven.log.transactions import PartitionTransactions
 from rivven.types import PartitionById
 from rivven.workers.threads import run_on_worker
@@ -314,7 +314,7 @@ class LogStore:
         self.failure_listener: Callable[[LogStore, int, RivvenError], None] | None = None
         """Called on the loop when appends that had returned could not be written, or were truncated. The
         log ends at this offset again and stays online."""
-        self.tail_cache: HotTail | None = None
+        self.tail_cache: TailCache | None = None
         """The cache of the newest batches. It is None whenever the log may not be read."""
         self.tail_owner: str | None = ""
         """The topic that is charged for the memory of `tail_cache`, by its stored name. With None, nothing is
@@ -595,12 +595,12 @@ class LogStore:
             for segment in self.loaded.segments:
                 segment.seal = None
 
-    def open_tail(self) -> HotTail | None:
+    def open_tail(self) -> TailCache | None:
         """Returns the cache of the newest batches, or None if the log may not have one now."""
         if self.tail_cache is None and self.tail_owner is not None and self.context.limits.hot_tail_bytes:
             if self.deleted or self.truncating or not self.online:
                 return None
-            self.tail_cache = HotTail(self.context.hot_memory, self.tail_owner)
+            self.tail_cache = TailCache(self.context.hot_memory, self.tail_owner)
         return self.tail_cache
 
     def drop_tail(self) -> None:

@@ -54,12 +54,12 @@ class _TopicAllowance:
     topic: str
     credit: int = 0
     """The bytes of cache memory that the topic has reserved, and that no batch uses yet."""
-    tails: dict[HotTail, None] = field(default_factory=dict)
+    tails: dict[TailCache, None] = field(default_factory=dict)
     """The caches of this topic's partitions that hold at least one batch."""
 
 
 class HotMemory:
-    """The memory of all caches of newest batches (`HotTail`) in a directory. Topics share it by the rule of
+    """The memory of all caches of newest batches (`TailCache`) in a directory. Topics share it by the rule of
     `core.fair_share`.
     """
 
@@ -75,7 +75,7 @@ class HotMemory:
     def used_bytes(self) -> int:
         return self._ledger.used
 
-    def join(self, tail: HotTail, topic: str) -> _TopicAllowance:
+    def join(self, tail: TailCache, topic: str) -> _TopicAllowance:
         """Register a partition's cache that is about to hold its first batch."""
         allowance = self._allowances.get(topic)
         if allowance is None:
@@ -85,7 +85,7 @@ class HotMemory:
         allowance.tails[tail] = None
         return allowance
 
-    def leave(self, tail: HotTail, allowance: _TopicAllowance) -> None:
+    def leave(self, tail: TailCache, allowance: _TopicAllowance) -> None:
         """Unregister a partition's cache that has become empty."""
         del allowance.tails[tail]
         if not allowance.tails:
@@ -129,7 +129,7 @@ class HotMemory:
         self._timer = self._threads.later(SWEEP_SECONDS, self._evict_old) if self._allowances else None
 
 
-class HotTail:
+class TailCache:
     """The cached batches of one log. They are consecutive, and the last is the last that was written."""
 
     __slots__ = (

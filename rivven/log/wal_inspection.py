@@ -123,7 +123,7 @@ class TornFrame(NamedTuple):
 
 
 @dataclass(slots=True)
-class WalSurvey:
+class WalInspection:
     """The result of examining a directory's write-ahead log. A start replays the log only if there is no
     `damage`.
     """
@@ -170,7 +170,7 @@ class _ScannedFile:
     torn: TornFrame | None = None
 
 
-def inspect_wal(files: Files, root: str) -> WalSurvey | None:
+def inspect_wal(files: Files, root: str) -> WalInspection | None:
     """Examines the write-ahead log of a data directory, and returns its frames and its damage. Returns None
     if the directory has no such log and needs none.
 
@@ -184,7 +184,7 @@ def inspect_wal(files: Files, root: str) -> WalSurvey | None:
     if witness is not None and witness.live:
         found = _check_with_witness(files, root, pair, witness, asked)
     elif witness is not None and all(each.header is None or _matches_witness(each, witness) for each in pair):
-        return WalSurvey()  # The log had not begun, or all its segments were synced.
+        return WalInspection()  # The log had not begun, or all its segments were synced.
     else:
         found = _check_without_witness(files, root, pair, asked)
     _check_segments(files, root, found)
@@ -230,12 +230,12 @@ def _matches_witness(scanned: _ScannedFile, witness: Witness) -> bool:
 
 def _check_with_witness(
     files: Files, root: str, pair: list[_ScannedFile], witness: Witness, asked: MarkedLog | None
-) -> WalSurvey:
+) -> WalInspection:
     """Checks the write-ahead log's files against `log-witness`, which says that the log was in use and which
     frames it must have.
     """
     if foreign := _foreign_file_damage(files, root, pair):
-        return WalSurvey(_frames_of_this_log(pair, witness, foreign), foreign, witness=witness)
+        return WalInspection(_frames_of_this_log(pair, witness, foreign), foreign, witness=witness)
     mismatched = [each for each in pair if each.header is not None and not _matches_witness(each, witness)]
     if mismatched:
         reason = f"the file is not of the write-ahead log that {WITNESS_NAME} names"
@@ -243,7 +243,7 @@ def _check_with_witness(
         frames = _frames_of_this_log(pair, witness, foreign)
         if len(mismatched) == len(pair):  # It may be the witness that comes from another moment.
             frames = _frames_unless_conflicting(files, root, _merge_frames(pair).frames)
-        return WalSurvey(frames, foreign, witness=witness)
+        return WalInspection(frames, foreign, witness=witness)
     found = _merge_frames(pair)
     found.witness = witness
     if asked is not None and asked.log_id == witness.log_id:
@@ -258,7 +258,7 @@ def _check_with_witness(
     # Either `durable-ends` is from another moment, or the log and its witness are.
     if compare_with_segments(files, root, found.frames) is Fit.CONFLICTS:
         reason = "its frames do not fit the segments, so they are from another moment"
-        return WalSurvey([], [WalDamage(WalProblem.FOREIGN, pair[0].path, 0, reason)], witness=witness)
+        return WalInspection([], [WalDamage(WalProblem.FOREIGN, pair[0].path, 0, reason)], witness=witness)
     if asked is None or asked.log_id != UNNAMED_LOG:
         found.damage.insert(0, _unreferenced_wal_damage(root, asked))
     return found
@@ -266,15 +266,15 @@ def _check_with_witness(
 
 def _check_without_witness(
     files: Files, root: str, pair: list[_ScannedFile], asked: MarkedLog | None
-) -> WalSurvey:
+) -> WalInspection:
     """Examines a write-ahead log without a usable `log-witness` file: one of release 0.5.0, a half-created
     one, or one that has lost the file.
     """
     found = _merge_frames(pair)
     if asked is None and not found.frames:
-        return WalSurvey()  # A crash has interrupted the making of the files.
+        return WalInspection()  # A crash has interrupted the making of the files.
     if foreign := _foreign_file_damage(files, root, pair):
-        return WalSurvey([], foreign)
+        return WalInspection([], foreign)
     of_0_5_0 = not any(each.header.log_id for each in pair if each.header is not None)
     if of_0_5_0 and asked is not None and asked.log_id == UNNAMED_LOG:
         return found
@@ -283,14 +283,14 @@ def _check_without_witness(
     fit = compare_with_segments(files, root, found.frames)
     if fit is Fit.CONFLICTS:
         reason = "its frames do not fit the segments, so they are from another moment or directory"
-        return WalSurvey([], [WalDamage(WalProblem.FOREIGN, found.frames[0].path, 0, reason)])
+        return WalInspection([], [WalDamage(WalProblem.FOREIGN, found.frames[0].path, 0, reason)])
     if not of_0_5_0:
         reason = "the file is missing or damaged, or is not of this write-ahead log"
         found.damage.insert(0, WalDamage(WalProblem.NO_WITNESS, f"{root}/{WITNESS_NAME}", 0, reason))
     elif fit is Fit.APPLIED and asked is None:
         # That release stopped asking for its log, and crashed before both files were gone. The frames are
         # replayed all the same, in case only the page cache has their bytes.
-        return WalSurvey(found.frames)
+        return WalInspection(found.frames)
     else:
         found.damage.insert(0, _unreferenced_wal_damage(root, asked))
     return found
@@ -373,9 +373,9 @@ def _salted_pages(file: File, salt: bytes) -> Iterator[int]:
                 yield start + at
 
 
-def _merge_frames(pair: Sequence[_ScannedFile]) -> WalSurvey:
+def _merge_frames(pair: Sequence[_ScannedFile]) -> WalInspection:
     """The frames of both files in order, with the damage that the files show by themselves."""
-    found = WalSurvey()
+    found = WalInspection()
     for each in pair:
         found.frames += each.frames
         found.damage += each.damage
@@ -396,7 +396,7 @@ def _merge_frames(pair: Sequence[_ScannedFile]) -> WalSurvey:
 
 
 def _check_no_frame_missing(
-    pair: list[_ScannedFile], witness: Witness, found: WalSurvey, needless: int = 0
+    pair: list[_ScannedFile], witness: Witness, found: WalInspection, needless: int = 0
 ) -> None:
     """Checks that no frame is missing: they must begin right after those that need no replay, and reach the
     last one that `log-witness` lists as synced.
@@ -426,7 +426,7 @@ def _check_no_frame_missing(
         found.damage.append(WalDamage(WalProblem.LOST_END, *_next_frame_location(pair, found), reason))
 
 
-def _next_frame_location(pair: list[_ScannedFile], found: WalSurvey) -> tuple[str, int]:
+def _next_frame_location(pair: list[_ScannedFile], found: WalInspection) -> tuple[str, int]:
     """The file and position at which the frame after the last good one is, as far as that can be told."""
     if found.torn is not None:
         return found.torn
@@ -442,7 +442,7 @@ def _position_after(frame: WalFrame) -> int:
 # -- whether it can be applied -------------------------------------------------------------------------------
 
 
-def _check_segments(files: Files, root: str, found: WalSurvey) -> None:
+def _check_segments(files: Files, root: str, found: WalInspection) -> None:
     targets = check_targets(files, root, found.frames)
     if targets.rewritten:
         reason = f"its frames are from before {targets.rewritten[0]} was rewritten"

@@ -31,7 +31,7 @@ from rivven.log.files import NO_SPACE, FileCache, FileRef, Files
 from rivven.log.identity import DirectoryRefused
 from rivven.log.wal_files import WitnessFile
 from rivven.log.wal_format import WAL_NAMES, WITNESS_NAME, WalEntry, directory_of, segment_of
-from rivven.log.wal_inspection import WalProblem, WalSurvey
+from rivven.log.wal_inspection import WalInspection, WalProblem
 from rivven.log.wal_segment_check import OPEN_FILES, WalFrame, entries_in, is_deleted
 
 GATHERED_BYTES: Final = 16 << 20
@@ -66,7 +66,7 @@ _HINTS: Final = {
 _log = logging.getLogger("rivven.log")
 
 
-def refuse_if_damaged(found: WalSurvey) -> None:
+def refuse_if_damaged(found: WalInspection) -> None:
     """Raises DirectoryRefused if the write-ahead log is damaged. The error names the first damage, and what
     the operator can do.
     """
@@ -78,7 +78,7 @@ def refuse_if_damaged(found: WalSurvey) -> None:
     raise DirectoryRefused(f"{where}: {damage.reason}", _HINTS[damage.problem])
 
 
-def replay_at_start(files: Files, root: str, ends: DurableEnds, found: WalSurvey) -> None:
+def replay_at_start(files: Files, root: str, ends: DurableEnds, found: WalInspection) -> None:
     """Replays an undamaged write-ahead log at a start, and reports what was done. Raises DirectoryRefused and
     OSError.
     """
@@ -103,7 +103,7 @@ def replay_at_start(files: Files, root: str, ends: DurableEnds, found: WalSurvey
         _log.info("%s: %d frames of the write-ahead log were replayed", root, len(found.frames))
 
 
-def replay(files: Files, root: str, ends: DurableEnds, found: WalSurvey) -> None:
+def replay(files: Files, root: str, ends: DurableEnds, found: WalInspection) -> None:
     """Durably writes the write-ahead log's entries to their segments, and removes the log. Raises OSError,
     and the log then stays.
 

@@ -10,7 +10,16 @@ from typing import Final
 from rivven.cluster.peer_interfaces import Buffers, Call, Handler, Peer, Unanswered, Unreachable
 from rivven.core.tasks import Tasks
 from rivven.errors import ErrorCode, RivvenError
-from rivven.peers.framed_socket import ANSWER, FAILED, REQUEST, RETIRE, TICK_S, UNSERVED, BadFrame, Wire
+from rivven.peers.framed_socket import (
+    ANSWER,
+    FAILED,
+    REQUEST,
+    RETIRE,
+    TICK_S,
+    UNSERVED,
+    BadFrame,
+    FramedSocket,
+)
 
 CALLS_MAX: Final = 10_000
 """The most calls that one connection may have in progress.
@@ -41,7 +50,7 @@ _log = logging.getLogger("rivven.peers")
 class PeerCaller:
     """The calling end of a peer connection, which allows any number of concurrent calls."""
 
-    def __init__(self, wire: Wire, peer: Peer) -> None:
+    def __init__(self, wire: FramedSocket, peer: Peer) -> None:
         self.wire = wire
         self.peer = peer
         self.usable = True
@@ -52,7 +61,7 @@ class PeerCaller:
         wire.listen(self._received)
 
     async def call(self, call: Call, request: Buffers, seconds: float) -> memoryview:
-        """Sends a request on this connection and waits for its answer. `Links.call` describes the errors."""
+        """Sends a request on this connection and waits for its answer. `PeerCalls.call` has the errors."""
         if self.wire.unsent_bytes > UNSENT_BYTES_MAX:
             raise Unreachable(
                 f"node {self.peer.node_id} is not reading from its connection, so the send buffer is full"
@@ -80,7 +89,7 @@ class PeerCaller:
             del self._waiting[call_id]
 
     def cast(self, call: Call, message: bytes) -> bool:
-        """Sends a message that gets no answer on this connection, as `Links.cast` describes."""
+        """Sends a message that gets no answer on this connection, as `PeerCalls.cast` describes."""
         wire = self.wire
         sent = wire.unsent_bytes <= UNSENT_BYTES_MAX and wire.send(REQUEST, call, CAST, (message,))
         return sent and wire.ended is None
@@ -126,7 +135,7 @@ class Answerer:
     """
 
     def __init__(
-        self, wire: Wire, peer: Peer, handlers: Mapping[int, Handler], tasks: Tasks, *, greeting: bool
+        self, wire: FramedSocket, peer: Peer, handlers: Mapping[int, Handler], tasks: Tasks, *, greeting: bool
     ) -> None:
         self.wire = wire
         self.peer = peer

@@ -29,7 +29,7 @@ from rivven.core.start_failures import ExitCode, StartFailed
 from rivven.core.watched_files import WatchedFiles
 from rivven.peers.certificates import Certificates, derived_certificates, other_machines, read_certificates
 from rivven.peers.secret import Secret, read_secrets
-from rivven.peers.tls_setup import Securing
+from rivven.peers.tls_setup import PeerTlsSettings
 from rivven.tls.certificate_settings import NODE, NODES
 from rivven.tls.chains import chain_problem
 from rivven.tls.expiry_entries import certificate_expiries, dated_certificates
@@ -66,8 +66,8 @@ class PeerCredentials:
         tls = given or derived_certificates(accepted.values(), node_id, key)
         self.certificate = tls.pair.chain[0]
         self.expires_ms = min(each.end_ms for each in dated_certificates(tls.pair.chain))
-        self.server = Securing(tls, server_side=True, with_rustls=with_rustls)
-        self.client = Securing(tls, server_side=False, with_rustls=with_rustls)
+        self.server = PeerTlsSettings(tls, server_side=True, with_rustls=with_rustls)
+        self.client = PeerTlsSettings(tls, server_side=False, with_rustls=with_rustls)
 
 
 def read_section(config_path: Path) -> ClusterConfig:

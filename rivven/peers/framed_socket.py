@@ -1,6 +1,6 @@
 """Frames on one TLS socket between two nodes.
 
-A frame is a `HEADER` and a body. A `Wire` goes through three phases, all on the event loop:
+A frame is a `HEADER` and a body. A `FramedSocket` goes through three phases, all on the event loop:
 1. `handshake` sets up TLS.
 2. `receive` reads the messages of the login, one at a time. Only small frames are accepted, and nothing
    behind a message is read, so no request is served before the login has been checked.
@@ -27,7 +27,7 @@ from collections.abc import Callable
 from typing import Final
 
 from rivven.cluster.peer_interfaces import Buffers
-from rivven.peers.tls_setup import Securing
+from rivven.peers.tls_setup import PeerTlsSettings
 from rivven.protocol.buffers import LARGEST, SMALLEST, BufferPool
 from rivven.server.socket_low_water import LowWater
 from rivven.server.transport import CIPHERTEXT_BYTES, RECORD_BYTES, TlsTransport, WouldBlock, as_views
@@ -67,7 +67,7 @@ class BadFrame(OSError):
     """The other end broke the rules of the protocol."""
 
 
-class Wire:
+class FramedSocket:
     """A framed TLS connection to a peer. Its owner must call `tick` every TICK_S seconds."""
 
     def __init__(self, transport: TlsTransport, host: str, pool: BufferPool) -> None:
@@ -276,18 +276,18 @@ class Wires:
     """All connections of a node, with their common timer and buffers."""
 
     def __init__(self) -> None:
-        self._open: set[Wire] = set()
+        self._open: set[FramedSocket] = set()
         self._pool = BufferPool()
         self._scratch = bytearray(CIPHERTEXT_BYTES)
         self._timer = asyncio.get_running_loop().call_later(TICK_S, self._tick)
 
-    def wrap(self, sock: socket.socket, host: str, securing: Securing) -> Wire:
+    def wrap(self, sock: socket.socket, host: str, securing: PeerTlsSettings) -> FramedSocket:
         """Take over a connected socket. Raises OSError."""
         try:
             if self._timer.cancelled():
                 raise ConnectionError("this node is stopping")
             sock.setblocking(False)
-            wire = Wire(securing.transport(sock, self._scratch), host, self._pool)
+            wire = FramedSocket(securing.transport(sock, self._scratch), host, self._pool)
         except OSError:
             sock.close()
             raise

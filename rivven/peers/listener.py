@@ -9,7 +9,7 @@ from collections.abc import Callable
 from typing import Final
 
 from rivven.identity.connection_admission import Admission
-from rivven.peers.framed_socket import Wire
+from rivven.peers.framed_socket import FramedSocket
 from rivven.peers.refused_logins import Refusals
 from rivven.server.listener import ACCEPT_PAUSE_S
 
@@ -40,7 +40,7 @@ class NonMemberConnection:
     It is a `PendingConnection`.
     """
 
-    def __init__(self, wire: Wire, admission: Admission) -> None:
+    def __init__(self, wire: FramedSocket, admission: Admission) -> None:
         self.wire = wire
         self.authenticated = False
         self._admission = admission
@@ -77,7 +77,7 @@ class PeerListener:
     def __init__(
         self,
         sockets: list[socket.socket],
-        wrap: Callable[[socket.socket, str], Wire],
+        wrap: Callable[[socket.socket, str], FramedSocket],
         arrived: Callable[[NonMemberConnection], object],
         refusals: Refusals,
     ) -> None:

@@ -21,7 +21,7 @@ from rivven.cluster.peer_interfaces import Incompatible, Peer, Roster, Unreachab
 from rivven.core.agreed_clock import AgreedClock
 from rivven.peers.certificates import node_name, node_names
 from rivven.peers.credentials import PeerCredentials
-from rivven.peers.framed_socket import LOGIN, BadFrame, Wire
+from rivven.peers.framed_socket import LOGIN, BadFrame, FramedSocket
 from rivven.peers.secret import Secret
 from rivven_shared.expiry_findings import PEER_CERTIFICATE_EXPIRED
 
@@ -109,7 +109,7 @@ class Transcript:
 class PeerLogin:
     """One end of a login. A refusal raises Unreachable or Incompatible, and a lost connection OSError."""
 
-    def __init__(self, wire: Wire, own: PeerCredentials, roster: Roster, clock: AgreedClock) -> None:
+    def __init__(self, wire: FramedSocket, own: PeerCredentials, roster: Roster, clock: AgreedClock) -> None:
         self.peer: Peer | None = None
         """The other node, once it has proved who it is."""
         self.greeting = False

@@ -1,4 +1,4 @@
-"""Implements `cluster.peer_interfaces.Links` over sockets, by joining a node's listener, lanes and
+"""Implements `cluster.peer_interfaces.PeerCalls` over sockets, by joining a node's listener, lanes and
 credentials.
 
 A *lane* is one outgoing connection to another node.
@@ -31,7 +31,7 @@ from rivven.peers.framed_socket import (
     SILENT_TICKS,
     TICK_S,
     BadFrame,
-    Wire,
+    FramedSocket,
     Wires,
 )
 from rivven.peers.listener import LOGIN_SECONDS_MAX, NonMemberConnection, PeerListener
@@ -55,7 +55,7 @@ _log = logging.getLogger("rivven.peers")
 
 
 class PeerNetwork:
-    """Implements `Links` over TLS. Raises StartFailed for an unusable secret or certificate."""
+    """Implements `PeerCalls` over TLS. Raises StartFailed for an unusable secret or certificate."""
 
     def __init__(self, config: Config, config_path: Path | None, clock: AgreedClock) -> None:
         assert config.cluster is not None
@@ -70,7 +70,7 @@ class PeerNetwork:
         self._handlers: dict[int, Handler] = {}
         self._lanes: dict[tuple[int, int], Lane] = {}
         self._logins: dict[PeerCaller | Answerer, PeerLogin] = {}
-        self._logging_in: dict[Wire, PeerCredentials] = {}
+        self._logging_in: dict[FramedSocket, PeerCredentials] = {}
         self._refusing: dict[int, str] = {}
         self.foreign_callers = ForeignCallers(clock)
 
@@ -218,7 +218,7 @@ class PeerNetwork:
             del self._logging_in[wire]
         return caller
 
-    def _wrap(self, sock: socket.socket, host: str) -> Wire:
+    def _wrap(self, sock: socket.socket, host: str) -> FramedSocket:
         return self._wires.wrap(sock, host, self._credentials.current.server)
 
     def _on_accepted(self, connection: NonMemberConnection) -> None:

@@ -44,7 +44,7 @@ class Lane:
         self._waiting = 0
 
     async def call(self, call: Call, request: Buffers, seconds: float) -> memoryview:
-        """Connects to the node if needed, sends a request, and waits for its answer. See `Links.call`."""
+        """Connects to the node if needed, sends a request, and waits for its answer. See `PeerCalls.call`."""
         caller = self._caller
         # A call must not overtake those that waited for the connection.
         if caller is None or not caller.usable or self._waiting:

@@ -32,7 +32,7 @@ def ssl_fallback_reason(config: Config) -> str | None:
     return wheel_problem()
 
 
-class Securing:
+class PeerTlsSettings:
     """The immutable TLS settings for the client or the server end of peer connections."""
 
     def __init__(self, own: Certificates, *, server_side: bool, with_rustls: bool) -> None:

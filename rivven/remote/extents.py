@@ -28,7 +28,7 @@ from rivven.errors import NotLeaderOrFollower, RivvenError, StorageFailed
 from rivven.log.aborted_transactions import Aborted
 from rivven.remote.cache import Room
 from rivven.remote.manifest import Piece
-from rivven.remote.manifest_reader import Archive
+from rivven.remote.manifest_reader import ManifestReader
 from rivven.remote.piece import Block, Footer
 
 EXTENT_BYTES: Final = 4 << 20
@@ -101,7 +101,7 @@ class Extents:
     which an offset's batch never changes.
     """
 
-    def __init__(self, archive: Archive) -> None:
+    def __init__(self, archive: ManifestReader) -> None:
         self._archive = archive
         self._closed = False
         self._loaded: list[Extent] = []

@@ -35,7 +35,7 @@ ATTEMPTS_MAX = 5
 """How often a new leader tries to replace a manifest head that an earlier leader keeps changing."""
 
 
-class Archive:
+class ManifestReader:
     """Reads a partition's manifest, the list of its objects in the bucket. Methods raise KeyUnavailable, or a
     BucketError that they have already reported as a fault.
     """

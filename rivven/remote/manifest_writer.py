@@ -41,7 +41,7 @@ from rivven.remote.manifest import (
     encode_head,
     encode_page,
 )
-from rivven.remote.manifest_reader import ATTEMPTS_MAX, Archive
+from rivven.remote.manifest_reader import ATTEMPTS_MAX, ManifestReader
 from rivven.remote.sealing import PieceKeys
 from rivven.remote.store import RemoteStore
 
@@ -55,8 +55,8 @@ class Fenced(StorageFailed):
     """This node no longer leads the partition, or a later leader has taken over the manifest head."""
 
 
-class HeadWriter(Archive):
-    """A leader's writer of one partition's manifest. Its methods raise Fenced, and `Archive`'s errors."""
+class HeadWriter(ManifestReader):
+    """A leader's writer of one partition's manifest. It raises Fenced, and `ManifestReader`'s errors."""
 
     def __init__(
         self, store: RemoteStore, topic_id: UUID, partition: int, epoch: int, keys: PieceKeys, era: int

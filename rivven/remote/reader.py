@@ -30,7 +30,7 @@ from rivven.records.decode_errors import RecordsUnreadable
 from rivven.remote.bucket import Altered
 from rivven.remote.extents import Extent, Extents, Wake
 from rivven.remote.manifest import Page, Piece, entries_ending_after
-from rivven.remote.manifest_reader import Archive
+from rivven.remote.manifest_reader import ManifestReader
 from rivven.remote.piece import Footer, overlapping_aborts
 
 
@@ -53,7 +53,7 @@ class RemoteReader:
     the records from there on. `archive` gives the manifest, and `opener` looks inside batches.
     """
 
-    def __init__(self, archive: Archive, opener: BatchOpener) -> None:
+    def __init__(self, archive: ManifestReader, opener: BatchOpener) -> None:
         self._archive = archive
         self._opener = opener
         self._extents = Extents(archive)

@@ -29,7 +29,7 @@ from rivven.log.files import Buffer
 from rivven.log.partition_log import PartitionLog
 from rivven.remote.bucket import BucketError, Missing
 from rivven.remote.manifest import HEAD_NAME, Epochs, ManifestEntry, ManifestHead, Piece, joined_epochs
-from rivven.remote.manifest_reader import Archive
+from rivven.remote.manifest_reader import ManifestReader
 from rivven.remote.manifest_writer import HeadWriter
 from rivven.remote.piece import build_entry_and_footer, split_into_blocks
 from rivven.remote.reader import RemoteReader
@@ -106,7 +106,7 @@ class RemoteLog(HeadWriter):
         """
         super().close()
         self.reader.close()
-        last = Archive(self.store, self.log.topic_id, self.log.partition, self.keys)
+        last = ManifestReader(self.store, self.log.topic_id, self.log.partition, self.keys)
         last.folder, last.head = self.folder, self.head
         self.reader = RemoteReader(last, self.log.context.opener)
         self.reader.close()

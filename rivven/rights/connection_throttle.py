@@ -33,7 +33,7 @@ class CreationRate:
         return self._allowances.use(("all",), rate, burst=rate, amount=1, now=now)
 
 
-class Arrivals:
+class ConnectionThrottle:
     """The network and rate checks of one listener."""
 
     def __init__(self, networks: AllowedNetworks, quotas: Quotas, rate: CreationRate) -> None:

@@ -13,7 +13,7 @@ from pathlib import Path
 from rivven.cluster.metadata.roles import Roles
 from rivven.cluster.metadata.service import MetadataService
 from rivven.config.models import Config
-from rivven.core.reloadable_file import FollowedFile, error_reason
+from rivven.core.reloadable_file import ReloadableFile, error_reason
 from rivven.core.start_failures import ExitCode, StartFailed
 from rivven.core.tasks import Tasks
 from rivven.core.watched_files import WatchedFiles
@@ -53,7 +53,7 @@ class RolesFile:
     def __init__(
         self, path: Path, directory: RoleDirectory, metrics: Metrics, key: str = "authorization.rbac.file"
     ) -> None:
-        self._file = FollowedFile(key, path, FILE_BYTES_MAX, "`roles: {}`", metrics)
+        self._file = ReloadableFile(key, path, FILE_BYTES_MAX, "`roles: {}`", metrics)
         self._key = key
         self._directory = directory
         self.changed: Callable[[], object] = lambda: None

@@ -26,7 +26,7 @@ from rivven.clock import Clock
 from rivven.cluster.metadata.acls import check_binding
 from rivven.config.authorization import AuthorizationConfig
 from rivven.core.plugin_lookup import UnknownExtension
-from rivven.core.reloadable_file import FollowedFile, error_reason
+from rivven.core.reloadable_file import ReloadableFile, error_reason
 from rivven.core.start_failures import ExitCode, StartFailed
 from rivven.core.tasks import Tasks
 from rivven.core.watched_files import WatchedFiles
@@ -52,7 +52,7 @@ class AclFile:
     """
 
     def __init__(self, path: Path, metrics: Metrics) -> None:
-        self._file = FollowedFile("authorization.shadow.acl.file", path, FILE_BYTES_MAX, "`[]`", metrics)
+        self._file = ReloadableFile("authorization.shadow.acl.file", path, FILE_BYTES_MAX, "`[]`", metrics)
         self._version = 0
         self._bindings: tuple[AclBinding, ...] = ()
         self.watched = WatchedFiles(

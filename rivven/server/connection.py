@@ -64,9 +64,9 @@ from rivven.protocol.connection import PROXY_HEADER_STARTS, UNEXPECTED_PROXY_HEA
 from rivven.protocol.exceptions import ProtocolError
 from rivven.server.file_span_sender import ANSWER_BYTES_MIN, Loading, SpanSender
 from rivven.server.frame_memory import LEASED_FRAME_BYTES, FrameMemory
-from rivven.server.login_queue import LoginLine
+from rivven.server.login_queue import LoginQueue
 from rivven.server.mute import MuteTimer, peer_has_left
-from rivven.server.response_batching import FirstAnswer
+from rivven.server.response_batching import ResponseBatcher
 from rivven.server.socket_low_water import LowWater
 from rivven.server.stalled_transfers import (
     STEP_SECONDS_MAX,
@@ -192,11 +192,11 @@ class ClientConnection:
         request_budget: MemoryBudget,
         unauthenticated_budget: MemoryBudget,
         requests_in_flight_max: int,
-        first_answer: FirstAnswer,
+        first_answer: ResponseBatcher,
         observer: Metrics,
         closed: Callable[[ClientConnection], None],
         certificates: CertificateIdentities | None = None,
-        logins: LoginLine | None = None,
+        logins: LoginQueue | None = None,
     ) -> None:
         self.transport = transport
         self.session = session

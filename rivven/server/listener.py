@@ -24,10 +24,10 @@ from rivven.identity.sasl import SaslExchange
 from rivven.identity.sessions import Sessions
 from rivven.protocol.buffers import BufferPool
 from rivven.protocol.connection import SCRATCH_BYTES, ProtocolCore
-from rivven.rights.connection_throttle import HOLD_S, Arrivals
+from rivven.rights.connection_throttle import HOLD_S, ConnectionThrottle
 from rivven.server.connection import ClientConnection, ConnectionState
-from rivven.server.login_queue import LoginLine
-from rivven.server.response_batching import FirstAnswer
+from rivven.server.login_queue import LoginQueue
+from rivven.server.response_batching import ResponseBatcher
 from rivven.server.transport import CIPHERTEXT_BYTES, PlainTransport, TlsTransport, Transport
 from rivven.telemetry import Metrics
 from rivven.tls.contexts import note_server_name
@@ -105,7 +105,7 @@ class Listener:
         sessions: Sessions,
         certificates: CertificateIdentities | None = None,
         dispatch: Dispatch,
-        arrivals: Arrivals,
+        arrivals: ConnectionThrottle,
         admission: Admission,
         limits: ConnectionLimits,
         request_budget: MemoryBudget,
@@ -135,8 +135,8 @@ class Listener:
         self._scratch = bytearray(SCRATCH_BYTES)
         self._ciphertext = bytearray(CIPHERTEXT_BYTES)
         self._pool = BufferPool()
-        self._first_answer = FirstAnswer()
-        self._logins = LoginLine()
+        self._first_answer = ResponseBatcher()
+        self._logins = LoginQueue()
         self._loop = asyncio.get_running_loop()
         self._entrance = self._new_proxy_acceptor(trusted_proxies, proxies_only) if trusted_proxies else None
 

@@ -14,7 +14,7 @@ from collections.abc import Callable
 STEPS_PER_TURN = 8
 
 
-class LoginLine:
+class LoginQueue:
     """The queue of one listener's connections that wait to continue their TLS handshake or login, oldest
     first.
     """

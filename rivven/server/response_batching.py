@@ -12,7 +12,7 @@ from collections.abc import Callable
 from contextvars import Context
 
 
-class FirstAnswer:
+class ResponseBatcher:
     """Batches a listener's response sends per event loop iteration. All its connections share it."""
 
     __slots__ = ("_context", "_sends", "taken")

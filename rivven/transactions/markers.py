@@ -32,7 +32,7 @@ from rivven.cluster.metadata.service import MetadataService
 from rivven.cluster.metadata.topic_names import GROUP_TOPIC
 from rivven.cluster.metadata.topic_state import Topic
 from rivven.cluster.partition import Partition
-from rivven.cluster.peer_interfaces import Buffers, Call, Links, Membership, Peer, decoded
+from rivven.cluster.peer_interfaces import Buffers, Call, Membership, Peer, PeerCalls, decoded
 from rivven.cluster.replicas import Replicas
 from rivven.errors import ErrorCode, NotLeaderOrFollower, RivvenError
 from rivven.shards.transactional_records import TransactionEnded
@@ -86,7 +86,7 @@ class Markers:
         metadata: MetadataService,
         replicas: Replicas,
         end_offsets: Callable[[int, TransactionEnded], Awaitable[None]],
-        links: Links | None,
+        links: PeerCalls | None,
         membership: Membership | None,
         clock: Clock,
         metrics: Metrics,

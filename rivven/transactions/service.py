@@ -25,7 +25,7 @@ from rivven.cluster.metadata.nodes import TRANSACTIONS_LEVEL
 from rivven.cluster.metadata.service import MetadataService
 from rivven.cluster.metadata.topic_names import GROUP_TOPIC, TRANSACTION_TOPIC
 from rivven.cluster.partition import Partition
-from rivven.cluster.peer_interfaces import Buffers, Call, Links, Peer, decoded
+from rivven.cluster.peer_interfaces import Buffers, Call, Peer, PeerCalls, decoded
 from rivven.cluster.questions import Question
 from rivven.cluster.replicas import Replicas
 from rivven.core.tasks import Tasks
@@ -85,7 +85,7 @@ class Transactions:
         metadata: MetadataService,
         replicas: Replicas,
         markers: Markers,
-        links: Links | None,
+        links: PeerCalls | None,
         clock: Clock,
         tasks: Tasks,
         metrics: Metrics,

@@ -22,7 +22,7 @@ from tests.shipped.pki import https_context
 
 pytestmark = [pytest.mark.cluster, pytest.mark.slow]
 
-OF_A_CONNECTION = ("Answerer", "NonMemberConnection", "PeerCaller", "PeerLogin", "Wire", *TLS_STATE)
+OF_A_CONNECTION = ("Answerer", "NonMemberConnection", "PeerCaller", "PeerLogin", "FramedSocket", *TLS_STATE)
 
 
 def visit_as_a_stranger(address, ca):
@@ -61,7 +61,7 @@ def test_connections_to_a_node_that_stops_dies_or_hangs_are_freed(tmp_path, setu
             cluster.create_topic(replicas=[[1, 2], [2, 1]])
             visitor = Visitor(web_of(node))
             visitor.get("/topics")
-            assert take_census(node).alive["Wire"]
+            assert take_census(node).alive["FramedSocket"]
             leave()
             visitor.get("/topics")  # It asks the node that has gone.
             wait_until_freed(node, OF_A_CONNECTION, ["HttpConnection"])

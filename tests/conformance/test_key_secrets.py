@@ -16,7 +16,7 @@ from rivven.keys.bootstrap import MetadataKey
 from rivven.keys.key_file import PrivateOsFiles
 from rivven.keys.key_store import open_key_store
 from rivven.keys.keyring_file import KeyringFile
-from rivven.keys.metered_provider import ObservedProvider
+from rivven.keys.metered_provider import MeteredProvider
 from rivven.keys.secrets import PLAIN_FILES, TOKEN_HASH, Secrets
 from rivven.keys.topic_keyring import decode_ring
 from rivven.log.encryption.sealing import parse_segment_header
@@ -107,7 +107,7 @@ def every_key(broker: ShippedBroker, keys: Path) -> list[str | bytes]:
     """KEKs, metadata key and what is derived from it, secrets, topic keys, data keys."""
     files = PrivateOsFiles()
     keyring = KeyringFile(files, str(keys / "keyring"), lambda: PASSPHRASE)
-    provider = ObservedProvider(keyring)
+    provider = MeteredProvider(keyring)
     found: list[str | bytes] = [*keks_in(keys / "keyring")]
     assert len(found) == len(keyring.describe("")) > 1
     cluster = json.loads((broker.data / "encryption.key").read_text())["cluster"]

@@ -29,10 +29,10 @@ from rivven.keys.bootstrap import MetadataKey
 from rivven.keys.key_file import PrivateOsFiles
 from rivven.keys.key_store import open_key_store
 from rivven.keys.keyring_file import open_keyring
-from rivven.keys.metered_provider import ObservedProvider
+from rivven.keys.metered_provider import MeteredProvider
 from rivven.keys.secrets import AUDIT_SIGNING, TOKEN_HASH, Secrets
 from rivven.keys.topic_keys import KeySettings, TopicKeys
-from rivven.log.encryption.sealed_topic_scan import Traces
+from rivven.log.encryption.sealed_topic_scan import SealedTopicScan
 from rivven.log.encryption.sealing import open_frame, parse_segment_header, seal_batch
 from rivven.workers.threads import LoopThreads
 from rivven_keys.provider import KeyContext, KeyGone
@@ -61,7 +61,7 @@ class Keys:
         files, data = PrivateOsFiles(), str(directory / "data")
         config = EncryptionConfig(key_directory=directory / "keys")
         keyring = open_keyring(config)
-        self.provider = ObservedProvider(keyring)
+        self.provider = MeteredProvider(keyring)
         try:
             self.provider.current_id("")
         except KeyGone:
@@ -85,7 +85,7 @@ class Keys:
             tasks=tasks,
             clock=SystemClock(),
             entropy=os.urandom,
-            traces_of=lambda _topics: Traces(),
+            traces_of=lambda _topics: SealedTopicScan(),
         )
         await keys.open()
         yield keys

@@ -13,7 +13,7 @@ from confluent_kafka import Producer
 
 from rivven.log.files import OsFiles
 from rivven.log.wal_format import WAL_NAMES, segment_of
-from rivven.log.wal_inspection import WalSurvey, inspect_wal
+from rivven.log.wal_inspection import WalInspection, inspect_wal
 from rivven.log.wal_segment_check import entries_in
 from tests.shipped.broker import ShippedBroker
 from tests.shipped.connection import Connection
@@ -66,7 +66,7 @@ def lose_unsynced(broker: ShippedBroker) -> set[UUID]:
     """Take from a killed broker's segments all that frames have, as a power failure may. Returns the topics
     that lost something."""
     files, topics, ranges = OsFiles(), set(), defaultdict(list)
-    found = inspect_wal(files, str(broker.data)) or WalSurvey()
+    found = inspect_wal(files, str(broker.data)) or WalInspection()
     assert not found.damage
     for entry in entries_in(files, found.frames):
         topics.add(UUID(bytes=entry.name[:16]))

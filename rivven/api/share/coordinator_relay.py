@@ -12,7 +12,7 @@ from msgspec import msgpack
 from rivven.cluster.metadata.group_configs import check_level
 from rivven.cluster.metadata.topic_names import GROUP_TOPIC
 from rivven.cluster.partition import Partition
-from rivven.cluster.peer_interfaces import Buffers, Call, Links, decoded
+from rivven.cluster.peer_interfaces import Buffers, Call, PeerCalls, decoded
 from rivven.cluster.replicas import Replicas
 from rivven.core.time_slices import current_time_slice, iterate_with_pauses
 from rivven.errors import ErrorCode, RivvenError
@@ -59,7 +59,7 @@ class Relay:
     """Routes share group commands to their coordinator. A single node has no `links`. Raises RivvenError."""
 
     def __init__(
-        self, node_id: int, groups: GroupCoordinator, replicas: Replicas, links: Links | None
+        self, node_id: int, groups: GroupCoordinator, replicas: Replicas, links: PeerCalls | None
     ) -> None:
         self.image, self.steady_ms = groups.image, groups.steady_ms
         self._node_id = node_id

@@ -18,7 +18,7 @@ from rivven.clock import Clock
 from rivven.cluster.metadata.service import MetadataService
 from rivven.cluster.metadata.topic_names import COORDINATOR_TOPICS
 from rivven.cluster.partition import Partition
-from rivven.cluster.peer_interfaces import Buffers, Call, Links, Peer, decoded
+from rivven.cluster.peer_interfaces import Buffers, Call, Peer, PeerCalls, decoded
 from rivven.cluster.replicas import Replicas
 from rivven.core.tasks import Tasks
 from rivven.errors import ErrorCode, InvalidRequest, NotLeaderOrFollower, RivvenError
@@ -48,7 +48,7 @@ class AuditRelay:
     """Sends and receives audit lines. Every node runs one, because any node may lead an audit topic."""
 
     def __init__(
-        self, metadata: MetadataService, replicas: Replicas, links: Links, clock: Clock, tasks: Tasks
+        self, metadata: MetadataService, replicas: Replicas, links: PeerCalls, clock: Clock, tasks: Tasks
     ) -> None:
         self._metadata = metadata
         self._replicas = replicas

@@ -14,7 +14,7 @@ from collections.abc import Awaitable, Callable
 from rivven.app.keys.encryption import Encryption
 from rivven.audit.trail import AuditTrail
 from rivven.cluster.metadata.service import MetadataService
-from rivven.cluster.peer_interfaces import Links
+from rivven.cluster.peer_interfaces import PeerCalls
 from rivven.cluster.replicas import Replicas
 from rivven.core.start_failures import ExitCode, StartFailed
 from rivven.core.tasks import Tasks
@@ -36,7 +36,7 @@ class NodeKeys:
         encryption: Encryption,
         metadata: MetadataService,
         replicas: Replicas,
-        links: Links,
+        links: PeerCalls,
         reached: Callable[[int], Awaitable[None]],
     ) -> None:
         self._links = links

@@ -32,7 +32,7 @@ from rivven.keys.key_store_backup import StoreCopies
 from rivven.keys.keyring_file import keyring_path, open_keyring
 from rivven.keys.loaded_topic_keys import TracesOf
 from rivven.keys.loader import load_provider
-from rivven.keys.metered_provider import OPERATIONS, OUTCOMES, ObservedProvider
+from rivven.keys.metered_provider import OPERATIONS, OUTCOMES, MeteredProvider
 from rivven.keys.refused_start import (
     clear_refused_logins,
     mark_refused_factory,
@@ -80,7 +80,7 @@ ORPHANS_NAMED_MAX = 5
 class OpenedKeys(NamedTuple):
     """The key provider, with the key store and metadata key that it opened."""
 
-    provider: ObservedProvider
+    provider: MeteredProvider
     store: KeyStore
     metadata_key: MetadataKey
     made: bool
@@ -244,7 +244,7 @@ def open_keys(
     files: Files,
     data_dir: str,
     settings: EncryptionConfig,
-    provider: ObservedProvider,
+    provider: MeteredProvider,
     cluster_id: str,
     journal_sealed: bool,
     may_make_keyring: bool = True,

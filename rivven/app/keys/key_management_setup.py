@@ -15,7 +15,7 @@ from rivven.errors import RivvenError
 from rivven.keys.keks import Keks
 from rivven.keys.key_expiry import follow_key_expiries
 from rivven.keys.key_operations import KeyOperations
-from rivven.keys.metered_provider import ObservedProvider
+from rivven.keys.metered_provider import MeteredProvider
 from rivven.keys.passphrase import LivePassphrase
 from rivven.keys.provider_move import ProviderMove
 from rivven.keys.shredding.topic_files import TopicErasure
@@ -106,11 +106,11 @@ async def start_key_operations(s: Services, encryption: Encryption, node_keys: N
 def _follow_expiries(s: Services, encryption: Encryption) -> None:
     provider = encryption.provider
 
-    def keks_of_provider(one: ObservedProvider | None) -> set[str]:
+    def keks_of_provider(one: MeteredProvider | None) -> set[str]:
         wrapped = encryption.topic_keys.wrapped_keys()
         return {key.key_id for key in wrapped if one is not None and key.provider == one.name}
 
-    def previous() -> ObservedProvider | None:
+    def previous() -> MeteredProvider | None:
         """The previous provider, while it may have a key that is in use."""
         return provider.previous if keks_of_provider(provider.previous) else None
 

@@ -13,7 +13,7 @@ from msgspec import msgpack
 
 from rivven.cluster.metadata.disks import DiskReport, Disks
 from rivven.cluster.metadata.service import MetadataService
-from rivven.cluster.peer_interfaces import Buffers, Call, Links, Peer, decoded
+from rivven.cluster.peer_interfaces import Buffers, Call, Peer, PeerCalls, decoded
 from rivven.cluster.replicas import Replicas
 from rivven.core.time_slices import iterate_with_pauses
 from rivven.errors import ErrorCode, RivvenError
@@ -31,7 +31,7 @@ class DiskSurvey:
         self,
         metadata: MetadataService,
         replicas: Replicas,
-        links: Links,
+        links: PeerCalls,
         usage: Callable[[], Awaitable[tuple[int, int]]],
         full_percent: float,
     ) -> None:

@@ -48,7 +48,7 @@ from rivven.cluster.membership.member_list import NodeRoster, Standing, hello_of
 from rivven.cluster.metadata.nodes import LEVELS, EnrolNode, node_of
 from rivven.cluster.metadata.placement import ReplaceNode
 from rivven.cluster.metadata.regions import Location, check_same_region, node_locations
-from rivven.cluster.peer_interfaces import Buffers, Incompatible, Links, Peer, Unreachable, decoded
+from rivven.cluster.peer_interfaces import Buffers, Incompatible, Peer, PeerCalls, Unreachable, decoded
 from rivven.config.value_types import parse_address
 from rivven.core.start_failures import ExitCode, StartFailed
 from rivven.errors import ErrorCode, InvalidRequest, RivvenError
@@ -137,7 +137,7 @@ class Handshaker:
         self,
         node_id: int,
         roster: NodeRoster,
-        links: Links,
+        links: PeerCalls,
         join: Sequence[str],
         *,
         approve: bool,

@@ -36,7 +36,7 @@ from rivven.cluster.membership.member_file import Seen
 from rivven.cluster.membership.member_list import NodeRoster, hello_of
 from rivven.cluster.membership.metadata_log import MetadataLog
 from rivven.cluster.metadata.nodes import node_of
-from rivven.cluster.peer_interfaces import Buffers, Call, Links, Peer, decoded
+from rivven.cluster.peer_interfaces import Buffers, Call, Peer, PeerCalls, decoded
 from rivven.core.agreed_clock import AgreedClock, ClockState
 from rivven.core.tasks import Tasks
 from rivven.errors import InvalidRequest, RivvenError
@@ -120,7 +120,7 @@ class Heartbeats:
     """Sends this node's heartbeats and keeps its lease. Also records the heartbeats of other nodes."""
 
     def __init__(
-        self, log: MetadataLog, roster: NodeRoster, links: Links, clock: AgreedClock, tasks: Tasks
+        self, log: MetadataLog, roster: NodeRoster, links: PeerCalls, clock: AgreedClock, tasks: Tasks
     ) -> None:
         self._node_id = node_of(roster.state.member)
         self._log = log

@@ -55,7 +55,7 @@ from rivven.cluster.metadata.placement import RemoveNode, ReplaceNode
 from rivven.cluster.metadata.topic_state import Topic
 from rivven.cluster.metadata.topics import TopicDeleted
 from rivven.cluster.metadata.users import ScramCredentials
-from rivven.cluster.peer_interfaces import Buffers, Call, Links, Peer, Unreachable, decoded
+from rivven.cluster.peer_interfaces import Buffers, Call, Peer, PeerCalls, Unreachable, decoded
 from rivven.core.agreed_clock import AgreedClock
 from rivven.core.deadlines import request_deadline
 from rivven.core.fair_share import Ledger
@@ -133,7 +133,7 @@ class MetadataLog:
         member: int,
         journal: LocalJournal,
         new_machine: Callable[[], MetadataMachine],
-        links: Links,
+        links: PeerCalls,
         clock: AgreedClock,
         failed: Callable[[str], None],
     ) -> None:

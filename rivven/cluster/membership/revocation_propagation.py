@@ -10,7 +10,7 @@ from msgspec import msgpack
 
 from rivven.cluster.membership.heartbeats import LEASE_SECONDS
 from rivven.cluster.membership.metadata_log import TICK_SECONDS, MetadataLog
-from rivven.cluster.peer_interfaces import Buffers, Call, Links, Peer, Quorum, decoded
+from rivven.cluster.peer_interfaces import Buffers, Call, Peer, PeerCalls, Quorum, decoded
 from rivven.errors import ErrorCode, RivvenError
 
 CONFIRM_SECONDS = 3.0
@@ -21,7 +21,7 @@ class ChangePropagation:
     """Makes and answers the call CONFIRM. `quorum` fetches the Raft quorum's state from the controller."""
 
     def __init__(
-        self, node_id: int, log: MetadataLog, links: Links, quorum: Callable[[], Awaitable[Quorum]]
+        self, node_id: int, log: MetadataLog, links: PeerCalls, quorum: Callable[[], Awaitable[Quorum]]
     ) -> None:
         self._node_id = node_id
         self._log = log

@@ -36,7 +36,7 @@ from rivven.cluster.metadata.commands import InitialiseCluster
 from rivven.cluster.metadata.disks import Disks
 from rivven.cluster.metadata.nodes import GROUP_HANDOVER_LEVEL, Node, NodeEvent, node_of
 from rivven.cluster.metadata.placement import FenceNode, HandOverGroups, RegisterNode
-from rivven.cluster.peer_interfaces import Buffers, Call, Links, Peer, Quorum, decoded
+from rivven.cluster.peer_interfaces import Buffers, Call, Peer, PeerCalls, Quorum, decoded
 from rivven.config.cluster import ClusterConfig
 from rivven.core.agreed_clock import AgreedClock
 from rivven.core.start_failures import ExitCode, StartFailed
@@ -73,7 +73,7 @@ class NodeMembership:
         roster: NodeRoster,
         handshaker: Handshaker,
         log: MetadataLog,
-        links: Links,
+        links: PeerCalls,
         clock: AgreedClock,
         failed: Callable[[StartFailed], None],
     ) -> None:

@@ -66,7 +66,7 @@ from rivven.cluster.metadata.placement import (
 from rivven.cluster.metadata.topic_names import GROUP_TOPIC
 from rivven.cluster.metadata.topic_state import Topic
 from rivven.cluster.metadata.topics import BrokerConfigs, BrokerConfigsChanged, TopicConfigsChanged, Topics
-from rivven.cluster.peer_interfaces import Links, Quorum, QuorumMember
+from rivven.cluster.peer_interfaces import PeerCalls, Quorum, QuorumMember
 from rivven.config.cluster import ClusterConfig
 from rivven.core.agreed_clock import AgreedClock
 from rivven.core.tasks import Tasks
@@ -113,7 +113,7 @@ class Supervisor:
         log: MetadataLog,
         heartbeats: Heartbeats,
         handshaker: Handshaker,
-        links: Links,
+        links: PeerCalls,
         clock: AgreedClock,
         tasks: Tasks,
     ) -> None:

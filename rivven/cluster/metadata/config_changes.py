@@ -14,7 +14,11 @@ from rivven.cluster.metadata.commands import (
     ConfigChange,
     ConfigOperation,
 )
-from rivven.cluster.metadata.effective_broker_configs import CLUSTER_SCOPE, DYNAMIC_SETTINGS, BrokerValues
+from rivven.cluster.metadata.effective_broker_configs import (
+    CLUSTER_SCOPE,
+    DYNAMIC_SETTINGS,
+    EffectiveBrokerConfigs,
+)
 from rivven.cluster.metadata.nodes import DEAD_LETTERS_LEVEL, TIERS_LEVEL, Nodes
 from rivven.cluster.metadata.topic_settings import (
     DELETE_ON_DISABLE,
@@ -99,7 +103,7 @@ def altered_topic_configs(
 
 
 def check_tiers(
-    nodes: Nodes, broker: BrokerValues, configs: Mapping[str, str], before: Mapping[str, str]
+    nodes: Nodes, broker: EffectiveBrokerConfigs, configs: Mapping[str, str], before: Mapping[str, str]
 ) -> None:
     """Checks a change of a topic's tiered storage settings, and raises RivvenError if it is not allowed.
 
@@ -123,7 +127,7 @@ def check_tiers(
 def altered_broker_configs(
     dynamic: Mapping[str, Mapping[str, str]],
     command: AlterBrokerConfigs,
-    broker: BrokerValues,
+    broker: EffectiveBrokerConfigs,
     topic_configs: Iterable[Mapping[str, str]],
     nodes: Collection[int],
 ) -> dict[str, str]:

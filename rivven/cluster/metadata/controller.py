@@ -13,7 +13,7 @@ from rivven.cluster.metadata import records
 from rivven.cluster.metadata.bucket_fencing_token import BucketFence
 from rivven.cluster.metadata.bucket_folders import RemoteFolders
 from rivven.cluster.metadata.commands import DeleteTopic, PurgeTopic, RestoreTopic
-from rivven.cluster.metadata.effective_broker_configs import BrokerValues
+from rivven.cluster.metadata.effective_broker_configs import EffectiveBrokerConfigs
 from rivven.cluster.metadata.erasure_orders import ErasureOrders
 from rivven.cluster.metadata.image import FAMILIES, MetadataImage
 from rivven.cluster.metadata.mirrors.bridges import Bridges, ForMirror
@@ -31,7 +31,7 @@ _FAMILY_OF_COMMAND = {command: family for family in FAMILIES for command in fami
 class MetadataMachine:
     """Decides metadata commands and applies their events. Implements `machine.state_machine.StateMachine`."""
 
-    def __init__(self, broker: BrokerValues, topic_names: TopicNameRule = ANY_NAME) -> None:
+    def __init__(self, broker: EffectiveBrokerConfigs, topic_names: TopicNameRule = ANY_NAME) -> None:
         self.image = MetadataImage(broker, topic_names)
 
     def decide(self, command: Any, ticket: int | None, now_ms: int) -> Outcome:

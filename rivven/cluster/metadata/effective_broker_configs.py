@@ -19,7 +19,7 @@ DYNAMIC_SETTINGS = {**BROKER_SETTINGS, **THROTTLE_RATES}
 """All broker settings that a client may name."""
 
 
-class BrokerValues:
+class EffectiveBrokerConfigs:
     """Computes the effective broker settings from this node's static ones and the dynamic ones in the
     metadata.
 
@@ -68,7 +68,7 @@ def hidden_value_warnings(
     """
     scopes = {CLUSTER_SCOPE: "all brokers", str(node_id): f"broker {node_id}"}
     whose = {name: owner for scope, owner in scopes.items() for name in dynamic.get(scope, ())}
-    in_force = BrokerValues(node_id, static).values(dynamic)
+    in_force = EffectiveBrokerConfigs(node_id, static).values(dynamic)
     for name in sorted(whose.keys() & BROKER_SETTINGS.keys()):
         setting = BROKER_SETTINGS[name]
         names: tuple[str, ...] = (name,)

@@ -18,7 +18,7 @@ from rivven.cluster.metadata.bucket_folders import RemoteFolders
 from rivven.cluster.metadata.bucket_key_holders import RemoteKeys
 from rivven.cluster.metadata.client_metrics import ClientMetrics
 from rivven.cluster.metadata.data_rules import DataRules
-from rivven.cluster.metadata.effective_broker_configs import BrokerValues
+from rivven.cluster.metadata.effective_broker_configs import EffectiveBrokerConfigs
 from rivven.cluster.metadata.erasure_orders import ErasureOrders
 from rivven.cluster.metadata.group_configs import GroupConfigs
 from rivven.cluster.metadata.identifiers import Identifiers
@@ -106,8 +106,10 @@ class ImageReplaced:
 class MetadataImage(Image):
     """All metadata, readable at any time on the event loop. The arguments matter only for decisions."""
 
-    def __init__(self, broker: BrokerValues | None = None, topic_names: TopicNameRule = ANY_NAME) -> None:
-        super().__init__(FAMILIES, broker or BrokerValues(0, {}), topic_names)
+    def __init__(
+        self, broker: EffectiveBrokerConfigs | None = None, topic_names: TopicNameRule = ANY_NAME
+    ) -> None:
+        super().__init__(FAMILIES, broker or EffectiveBrokerConfigs(0, {}), topic_names)
         topics, credentials = self.of(Topics), self.of(ScramCredentials)
         self.topics = topics.by_name
         """The topics that clients see."""

@@ -12,7 +12,7 @@ from typing import Any, ClassVar, Protocol, TypeVar
 
 from msgspec import Struct, convert, to_builtins
 
-from rivven.cluster.metadata.effective_broker_configs import BrokerValues
+from rivven.cluster.metadata.effective_broker_configs import EffectiveBrokerConfigs
 from rivven.cluster.metadata.topic_names import TopicNameRule
 
 Decided = tuple[tuple[Any, ...], Any]
@@ -80,7 +80,7 @@ class Image:
     """
 
     def __init__(
-        self, families: Iterable[type[Family]], broker: BrokerValues, topic_names: TopicNameRule
+        self, families: Iterable[type[Family]], broker: EffectiveBrokerConfigs, topic_names: TopicNameRule
     ) -> None:
         self.broker = broker
         self.topic_names = topic_names

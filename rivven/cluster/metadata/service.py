@@ -22,7 +22,7 @@ from rivven.cluster.metadata.commands import (
     ReserveProducerIds,
 )
 from rivven.cluster.metadata.controller import MetadataMachine
-from rivven.cluster.metadata.effective_broker_configs import BrokerValues
+from rivven.cluster.metadata.effective_broker_configs import EffectiveBrokerConfigs
 from rivven.cluster.metadata.image import MetadataImage
 from rivven.cluster.metadata.preconditions import with_precondition
 from rivven.cluster.metadata.revocations import Revoke
@@ -88,11 +88,14 @@ class MetadataService:
         self.node_id = node_id
         self._given_cluster_id = cluster_id
         self._entropy = entropy
-        self._broker = BrokerValues(node_id, broker)
+        self._broker = EffectiveBrokerConfigs(node_id, broker)
         if isinstance(source, Journal):
-            # The state machine gets its own `BrokerValues`, because it reads the uncommitted image.
+            # The state machine gets its own `EffectiveBrokerConfigs`, because it reads the uncommitted image.
             source = Runner(
-                lambda: MetadataMachine(BrokerValues(node_id, broker), topic_names), source, clock, tasks
+                lambda: MetadataMachine(EffectiveBrokerConfigs(node_id, broker), topic_names),
+                source,
+                clock,
+                tasks,
             )
         self._runner: MetadataRunner = source
         self._clock = clock

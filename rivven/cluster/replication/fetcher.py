@@ -38,7 +38,7 @@ from dataclasses import dataclass
 from itertools import islice
 
 from rivven.clock import Clock
-from rivven.cluster.peer_interfaces import Call, Links
+from rivven.cluster.peer_interfaces import Call, PeerCalls
 from rivven.cluster.replicas import Replicas
 from rivven.cluster.replication import follower_state, follower_truncation
 from rivven.cluster.replication.messages import Fetch, Hurry, Part, Position, decode_answer, encode
@@ -69,7 +69,7 @@ class FollowerContext:
     """
 
     replicas: Replicas
-    links: Links
+    links: PeerCalls
     clock: Clock
     tasks: Tasks
     metrics: Metrics

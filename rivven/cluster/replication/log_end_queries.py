@@ -11,7 +11,7 @@ from msgspec import Struct, msgpack
 
 from rivven.cluster.metadata.partition_state import NO_LEADER, LogEnd
 from rivven.cluster.metadata.service import MetadataService
-from rivven.cluster.peer_interfaces import Buffers, Call, Links, Membership, Peer, decoded
+from rivven.cluster.peer_interfaces import Buffers, Call, Membership, Peer, PeerCalls, decoded
 from rivven.cluster.replicas import Replicas
 from rivven.cluster.replication.replica import Replica
 from rivven.core.time_slices import iterate_with_pauses
@@ -37,7 +37,7 @@ class LogEnds:
     """Both sides of the call LOG_ENDS. It runs on the event loop."""
 
     def __init__(
-        self, replicas: Replicas, metadata: MetadataService, membership: Membership, links: Links
+        self, replicas: Replicas, metadata: MetadataService, membership: Membership, links: PeerCalls
     ) -> None:
         self._replicas = replicas
         self._metadata = metadata

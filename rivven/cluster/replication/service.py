@@ -45,7 +45,7 @@ from rivven.cluster.metadata.placement import AlterSynced
 from rivven.cluster.metadata.service import MetadataService
 from rivven.cluster.metadata.topics import Placed
 from rivven.cluster.partition import Partition
-from rivven.cluster.peer_interfaces import Call, Links, Membership
+from rivven.cluster.peer_interfaces import Call, Membership, PeerCalls
 from rivven.cluster.replicas import Replicas
 from rivven.cluster.replication.damaged_replicas import Damage
 from rivven.cluster.replication.fetcher import Fetcher, FollowerContext
@@ -87,7 +87,7 @@ class Replication:
         replicas: Replicas,
         metadata: MetadataService,
         membership: Membership,
-        links: Links,
+        links: PeerCalls,
         clock: Clock,
         tasks: Tasks,
         metrics: Metrics,

@@ -20,7 +20,7 @@ from rivven.clock import Clock
 from rivven.cluster.metadata.mirrors.bridges import QUEUES_LEVEL, Bridge, Bridges, StoredLosses
 from rivven.cluster.metadata.service import MetadataService
 from rivven.cluster.metadata.topic_names import GROUP_TOPIC
-from rivven.cluster.peer_interfaces import Buffers, Call, Links, Peer, decoded
+from rivven.cluster.peer_interfaces import Buffers, Call, Peer, PeerCalls, decoded
 from rivven.core.time_slices import iterate_with_pauses
 from rivven.errors import ErrorCode, RivvenError
 from rivven.features.bridges.mirror_plan import bridge_principal, mirrored_topics, should_copy_offset
@@ -131,7 +131,7 @@ class BridgeNodes:
         self,
         metadata: MetadataService,
         groups: GroupCoordinator,
-        links: Links | None,
+        links: PeerCalls | None,
         reports: Callable[[], list[MirrorReport]],
         sample: Callable[[str], Awaitable[list[NodeSample]]],
         clock: Clock,

@@ -16,7 +16,7 @@ from rivven.http.admin.problem_details import Problem
 from rivven.http.admin.routes import AdminRequest
 from rivven.http.relay.debts import InDebt
 from rivven.http.relay.fetch import fetch
-from rivven.http.relay.in_process_client import Kafka
+from rivven.http.relay.in_process_client import InProcessClient
 from rivven.http.relay.leaders import PATIENCE_S, UNAVAILABLE, Leaders
 from rivven.http.relay.produce import produce
 from rivven.protocol.namespaces import realm_of
@@ -58,7 +58,7 @@ class CacheEntry:
 
     def __init__(
         self,
-        kafka: Kafka,
+        kafka: InProcessClient,
         workers: WorkerPool,
         call: AdminRequest,
         key: bytes,

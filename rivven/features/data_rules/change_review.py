@@ -25,7 +25,7 @@ from msgspec import msgpack
 from rivven.cluster.metadata.commands import AlterBrokerConfigs, AlterTopicConfigs
 from rivven.cluster.metadata.config_changes import altered_broker_configs, altered_topic_configs
 from rivven.cluster.metadata.data_rules import DataRules, TopicCover
-from rivven.cluster.metadata.effective_broker_configs import BrokerValues
+from rivven.cluster.metadata.effective_broker_configs import EffectiveBrokerConfigs
 from rivven.cluster.metadata.image import MetadataImage
 from rivven.cluster.metadata.interfaces import Image
 from rivven.cluster.metadata.mirrors.inherited_rules import Inheritances, merge_rules
@@ -64,7 +64,7 @@ from rivven.features.data_rules.stored_keys import (
     stores_tokens_as_keys,
 )
 from rivven.features.data_rules.unmatched_mask_warnings import TOPICS_MAX
-from rivven.http.relay.in_process_client import Kafka
+from rivven.http.relay.in_process_client import InProcessClient
 from rivven.keys.secrets import MASK_TOKEN
 from rivven.protocol.namespaces import strip_namespace_prefix
 from rivven.rules.rule import DataRule, MaskField
@@ -87,7 +87,9 @@ _CURE_FOR_TOKENS: Final = (
 class ChangeReview:
     """Reviews one change in the namespace `realm`, or in the root. Runs on the event loop."""
 
-    def __init__(self, kafka: Kafka, workers: WorkerPool, realm: str, caller: Caller | None) -> None:
+    def __init__(
+        self, kafka: InProcessClient, workers: WorkerPool, realm: str, caller: Caller | None
+    ) -> None:
         self._kafka = kafka
         self._workers = workers
         self._realm = realm
@@ -423,7 +425,7 @@ class ChangeReview:
             scoped = altered_broker_configs(
                 image.broker_configs, command, image.broker, owns, image.nodes.by_id
             )
-            values = BrokerValues(image.broker.node_id, image.broker.static)
+            values = EffectiveBrokerConfigs(image.broker.node_id, image.broker.static)
             defaults = values.topic_defaults({**image.broker_configs, command.scope: scoped})
         elif (topic := image.topics.get(command.name)) is not None and not topic.internal:
             topics = [(topic, altered_topic_configs(topic.configs, command, defaults, internal=False))]

@@ -27,7 +27,7 @@ from rivven.features.data_rules.unmatched_mask_warnings import MaskReview, Rules
 from rivven.http.admin.access.authz import look_up_member
 from rivven.http.admin.problem_details import Problem
 from rivven.http.admin.routes import AdminRequest
-from rivven.http.relay.in_process_client import Kafka, stored_topic
+from rivven.http.relay.in_process_client import InProcessClient, stored_topic
 from rivven.identity.name_lookup import NameLookup
 from rivven.records.batch import build_batch, parse_header, read_records
 from rivven.records.record import Record
@@ -43,7 +43,7 @@ class RuleDryRun:
 
     def __init__(
         self,
-        kafka: Kafka,
+        kafka: InProcessClient,
         workers: WorkerPool,
         rules_for: RulesFor,
         call: AdminRequest[TrialRequest],

@@ -16,7 +16,7 @@ from rivven.core.time_slices import iterate_with_pauses
 from rivven.errors import RivvenError
 from rivven.features.data_rules.topic_rules import masks_on_write
 from rivven.http.admin.routes import AdminRequest
-from rivven.http.relay.in_process_client import Kafka
+from rivven.http.relay.in_process_client import InProcessClient
 from rivven.http.views.consumers import Consumers
 from rivven.protocol.namespaces import prefix_of, strip_namespace_prefix
 from rivven.rules.rule import DataRule, MaskField
@@ -25,7 +25,9 @@ from rivven.types import Operation, ResourceType
 QUEUES_WARNED = 20
 
 
-async def masked_queue_warnings(kafka: Kafka, call: AdminRequest, rules: Sequence[DataRule]) -> list[str]:
+async def masked_queue_warnings(
+    kafka: InProcessClient, call: AdminRequest, rules: Sequence[DataRule]
+) -> list[str]:
     """Returns a warning for each queue that these rules mask, and that the caller may describe."""
     masks = [rule for rule in rules if isinstance(rule.config, MaskField) or masks_on_write(rule)]
     if not masks or not (groups := await _queue_groups(kafka, call)):
@@ -47,7 +49,7 @@ async def masked_queue_warnings(kafka: Kafka, call: AdminRequest, rules: Sequenc
     return found
 
 
-async def _queue_groups(kafka: Kafka, call: AdminRequest) -> list[str]:
+async def _queue_groups(kafka: InProcessClient, call: AdminRequest) -> list[str]:
     """Returns the groups that have a share group's settings, which `queue create` and every worker make."""
     return [
         strip_namespace_prefix(stored)
@@ -60,7 +62,9 @@ async def _queue_groups(kafka: Kafka, call: AdminRequest) -> list[str]:
     ]
 
 
-def _masked_queue_warning(kafka: Kafka, call: AdminRequest, rule: DataRule, topic: str, group: str) -> str:
+def _masked_queue_warning(
+    kafka: InProcessClient, call: AdminRequest, rule: DataRule, topic: str, group: str
+) -> str:
     workers = "its workers" if masks_on_write(rule) else "workers without unmask on the rule"
     stored = call.stored(group)
     if not call.access.sees(Operation.DESCRIBE_CONFIGS, ResourceType.GROUP, stored):

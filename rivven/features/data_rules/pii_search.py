@@ -23,7 +23,7 @@ from rivven.features.data_rules.topic_rules import TopicRules
 from rivven.http.admin.pagination import LIMIT_MAX
 from rivven.http.admin.routes import AdminRequest
 from rivven.http.relay.fetch import fetch
-from rivven.http.relay.in_process_client import Kafka, stored_topic
+from rivven.http.relay.in_process_client import InProcessClient, stored_topic
 from rivven.records.batch import iterate_batches
 from rivven.rules.rule import DataRule, DetectPii, TextPattern
 
@@ -59,7 +59,7 @@ def _split_into_jobs(batches: memoryview) -> Iterator[tuple[memoryview, int]]:
 class _ScanStep:
     """One request of a PII scan. It ends after a few seconds, at a batch boundary."""
 
-    def __init__(self, kafka: Kafka, call: AdminRequest, rules: TopicRules) -> None:
+    def __init__(self, kafka: InProcessClient, call: AdminRequest, rules: TopicRules) -> None:
         self._kafka, self._call, self._rules = kafka, call, rules
         self._topic = kafka.topic(call, call.path["topic"])
         self._now = asyncio.get_running_loop().time
@@ -121,7 +121,7 @@ class PiiSearch:
 
     def __init__(
         self,
-        kafka: Kafka,
+        kafka: InProcessClient,
         rules_of: Callable[[str], TopicRules | None],
         given: Callable[[str, Sequence[DataRule]], TopicRules],
     ) -> None:

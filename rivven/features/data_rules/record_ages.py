@@ -7,7 +7,7 @@ from typing import NamedTuple
 from rivven.api.offsets import EARLIEST, LATEST
 from rivven.errors import RivvenError
 from rivven.features.data_rules.plan_builder import owning_namespace
-from rivven.http.relay.in_process_client import Kafka, OnBehalf, raise_on_error
+from rivven.http.relay.in_process_client import InProcessClient, OnBehalf, raise_on_error
 from rivven.protocol import messages as m
 from rivven.protocol.api import ApiKey
 from rivven.protocol.namespaces import strip_namespace_prefix
@@ -25,7 +25,7 @@ class Caller(NamedTuple):
 class RecordAges:
     """Answers None where the caller may not describe the topic, or a leader is silent, or for a bridge."""
 
-    def __init__(self, kafka: Kafka, caller: Caller | None) -> None:
+    def __init__(self, kafka: InProcessClient, caller: Caller | None) -> None:
         self._kafka = kafka
         self._caller = caller
 

@@ -11,7 +11,7 @@ from rivven.cluster.metadata.topic_state import Topic
 from rivven.errors import ErrorCode, RivvenError
 from rivven.http.admin.routes import AdminRequest
 from rivven.http.relay.fetch import Fetched, fetch
-from rivven.http.relay.in_process_client import Kafka, partitions_of
+from rivven.http.relay.in_process_client import InProcessClient, partitions_of
 from rivven.http.relay.leaders import UNAVAILABLE
 from rivven.records.record import Record
 from rivven.workers.pool import WorkerPool
@@ -29,7 +29,7 @@ FETCHES_MAX = 32
 class RecordSample:
     """Samples a topic's records as the caller. `notes` collects what had to be left out."""
 
-    def __init__(self, kafka: Kafka, workers: WorkerPool, call: AdminRequest, topic: str) -> None:
+    def __init__(self, kafka: InProcessClient, workers: WorkerPool, call: AdminRequest, topic: str) -> None:
         self._kafka, self._workers, self._call, self._topic = kafka, workers, call, topic
         self.notes: list[str] = []
 

@@ -22,7 +22,7 @@ from rivven.features.data_rules.masked_queue_warnings import masked_queue_warnin
 from rivven.features.data_rules.unmatched_mask_warnings import MaskReview, RulesFor
 from rivven.http.admin.problem_details import FieldProblem, Problem
 from rivven.http.admin.routes import AdminRequest
-from rivven.http.relay.in_process_client import Kafka, stored_topic
+from rivven.http.relay.in_process_client import InProcessClient, stored_topic
 from rivven.protocol.namespaces import strip_namespace_prefix
 from rivven.rules.rule import RULE_PATTERNS_MAX, DataRule, MaskField, TextPattern
 from rivven.rules.rule_parser import RuleFault, parse_rules, patterns_of, unused_mask_patterns
@@ -43,7 +43,7 @@ Limit (Data rules): distinct patterns and per-topic pattern sets in a revision. 
 class RuleReview:
     """Parses, compiles and reviews proposed data rules. Runs on the event loop."""
 
-    def __init__(self, kafka: Kafka, workers: WorkerPool, rules_for: RulesFor) -> None:
+    def __init__(self, kafka: InProcessClient, workers: WorkerPool, rules_for: RulesFor) -> None:
         self._kafka, self._workers, self._rules_for = kafka, workers, rules_for
 
     async def compiled(self, documents: Sequence[Mapping[str, Any]]) -> tuple[DataRule, ...]:

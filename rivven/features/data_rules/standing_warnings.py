@@ -29,7 +29,7 @@ from rivven.features.data_rules.unmatched_mask_warnings import (
     split_schema_id,
 )
 from rivven.http.admin.routes import AdminRequest
-from rivven.http.relay.in_process_client import Kafka
+from rivven.http.relay.in_process_client import InProcessClient
 from rivven.records.batch import build_batch
 from rivven.records.record import Record
 from rivven.rules.outcomes import DELETED_VERSION, RecordRefusal
@@ -58,7 +58,12 @@ class StandingReview:
     """Reviews the rules in force for one request. `unchecked` collects the topics that were left out."""
 
     def __init__(
-        self, kafka: Kafka, workers: WorkerPool, call: AdminRequest, review: ChangeReview, rules_for: RulesFor
+        self,
+        kafka: InProcessClient,
+        workers: WorkerPool,
+        call: AdminRequest,
+        review: ChangeReview,
+        rules_for: RulesFor,
     ) -> None:
         self._kafka = kafka
         self._workers = workers

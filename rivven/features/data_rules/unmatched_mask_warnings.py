@@ -31,7 +31,7 @@ from rivven.features.data_rules.record_sampling import RecordSample
 from rivven.features.data_rules.topic_rules import TopicRules
 from rivven.features.registry.caller_view import RegistryView
 from rivven.http.admin.routes import AdminRequest
-from rivven.http.relay.in_process_client import Kafka, stored_topic
+from rivven.http.relay.in_process_client import InProcessClient, stored_topic
 from rivven.records.batch import build_batch
 from rivven.records.record import Record
 from rivven.rules.mask_comparison import Comparison, MaskVerdict, Miss
@@ -85,7 +85,11 @@ class MaskReview:
     """
 
     def __init__(
-        self, kafka: Kafka, workers: WorkerPool, call: AdminRequest, rules_for: RulesFor | None = None
+        self,
+        kafka: InProcessClient,
+        workers: WorkerPool,
+        call: AdminRequest,
+        rules_for: RulesFor | None = None,
     ) -> None:
         self._kafka, self._workers, self._call, self._rules_for = kafka, workers, call, rules_for
         self._view = RegistryView(call, kafka.metadata)

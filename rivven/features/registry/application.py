@@ -28,8 +28,8 @@ from rivven.http.admin.problem_details import Problem
 from rivven.http.admin.reauthentication import AdmittedBody
 from rivven.http.admin.request_checks import (
     AsgiApplication,
-    Hygiene,
     Receive,
+    RequestChecks,
     Scope,
     Send,
     header_values,
@@ -65,7 +65,7 @@ def build_registry(
     dispatch: AdminDispatch, backend: RegistryBackend, names: Collection[str]
 ) -> AsgiApplication:
     """Builds the registry's application, served under `/registry` and `/` for the host `names`."""
-    return Hygiene(RegistryApplication(dispatch, backend), names, (), _send_error)
+    return RequestChecks(RegistryApplication(dispatch, backend), names, (), _send_error)
 
 
 class RegistryApplication:

@@ -37,8 +37,8 @@ from rivven.http.admin.reauthentication import AdmittedBody
 from rivven.http.admin.request_checks import (
     WRONG_HOST,
     AsgiApplication,
-    Hygiene,
     Receive,
+    RequestChecks,
     Scope,
     Send,
     header_values,
@@ -67,7 +67,7 @@ def build_rest(
     if own_port or s.config.serves_rest_with_admin:
         root = "" if own_port else REST_ROOT
         application = RestApplication(s, dispatch, body_bytes, reads, runs, root, origins)
-    checked = Hygiene(
+    checked = RequestChecks(
         application,
         names,
         (),
@@ -83,7 +83,7 @@ def build_rest(
 
 
 class RestApplication:
-    """Serves `ROUTES` under the path `root`. It must be wrapped in `Hygiene`."""
+    """Serves `ROUTES` under the path `root`. It must be wrapped in `RequestChecks`."""
 
     def __init__(
         self,

@@ -4,7 +4,7 @@ A browser adds a remembered Basic login or a client certificate to any page's re
 needs neither. A page may also POST text or a form without asking first, and one route stores any body. So
 the content type protects nothing here, and these three rules do:
 
-1. Every POST of a page names its origin, and `Hygiene` refuses all but this port's own and the listed ones.
+1. Every POST of a page names its origin, and `RequestChecks` accepts only this port's own and listed ones.
 2. A listed origin must send a Bearer token. A browser never adds that by itself, and it wins over a
    certificate.
 3. A GET for an image, a script or a frame names no origin. `Sec-Fetch-Site` shows it, and it is refused.

@@ -12,14 +12,14 @@ from rivven.errors import ErrorCode, RivvenError
 from rivven.features.rest.cursor import Position
 from rivven.features.rest.errors import UNAVAILABLE, refusal
 from rivven.http.admin.routes import AdminRequest
-from rivven.http.relay.in_process_client import Kafka
+from rivven.http.relay.in_process_client import InProcessClient
 from rivven.http.relay.leaders import PATIENCE_S, Leaders
 from rivven.protocol import messages as m
 from rivven.protocol.api import ApiKey
 
 
 async def find_start(
-    kafka: Kafka, call: AdminRequest, topic: Topic, partitions: Sequence[int], timestamp: int
+    kafka: InProcessClient, call: AdminRequest, topic: Topic, partitions: Sequence[int], timestamp: int
 ) -> dict[int, Position]:
     """Returns the position of a time, of `EARLIEST` or of `LATEST` in every partition.
 
@@ -37,7 +37,7 @@ async def find_start(
 async def _list_offsets(
     leaders: Leaders, topic: Topic, partitions: Sequence[int], timestamp: int
 ) -> dict[int, Position]:
-    """Unlike `Kafka.offsets`, it follows a change of leader, keeps the epochs, and reports a denial."""
+    """Unlike `InProcessClient.offsets`, it follows a new leader, keeps the epochs, and reports a denial."""
     found: dict[int, Position] = {}
     errors: dict[int, ErrorCode] = {}
     kind = m.ListOffsetsRequest

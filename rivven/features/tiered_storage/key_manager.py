@@ -32,7 +32,7 @@ from rivven.cluster.metadata.nodes import NodeChanged
 from rivven.cluster.metadata.service import MetadataService
 from rivven.cluster.metadata.topic_state import Topic
 from rivven.cluster.metadata.topics import Placed
-from rivven.cluster.peer_interfaces import Buffers, Call, Links, Peer, decoded
+from rivven.cluster.peer_interfaces import Buffers, Call, Peer, PeerCalls, decoded
 from rivven.core.tasks import wait_for_event
 from rivven.errors import ErrorCode, RivvenError
 from rivven.keys.key_store_backup import StoreCopies
@@ -63,7 +63,7 @@ class RemoteKeyManager:
         metadata: MetadataService,
         keys: TopicKeys,
         copies: StoreCopies,
-        links: Links | None,
+        links: PeerCalls | None,
         entropy: Entropy,
     ) -> None:
         self.keys = keys

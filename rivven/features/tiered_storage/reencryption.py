@@ -30,7 +30,7 @@ from rivven.log.encryption.reencryption import ReencryptionProgress
 from rivven.log.encryption.sealing import SEGMENT_HEADER_BYTES, Seal, open_frame, parse_frame, seal_batch
 from rivven.records.batch import parse_header
 from rivven.remote.manifest import Piece
-from rivven.remote.manifest_reader import Archive
+from rivven.remote.manifest_reader import ManifestReader
 from rivven.remote.remote_log import RemoteLog, Resealed
 
 POLL_SECONDS = 0.25
@@ -52,7 +52,7 @@ class Resealer:
         metadata: MetadataService,
         manager: RemoteKeyManager,
         partitions_of: Callable[[str], Iterable[Partition]],
-        archive_of: Callable[[Partition], Archive],
+        archive_of: Callable[[Partition], ManifestReader],
         bytes_per_second: int,
     ) -> None:
         self.manager = manager

@@ -13,7 +13,7 @@ from rivven.http.admin.routes import AdminRequest, AnyRoute, Route
 from rivven.types import Operation, ResourceType
 
 if TYPE_CHECKING:
-    from rivven.http.relay.in_process_client import Kafka
+    from rivven.http.relay.in_process_client import InProcessClient
 
 
 class LocalStart(BaseModel):
@@ -25,7 +25,7 @@ class TopicTiers(BaseModel):
     partitions: list[LocalStart] = Field(description="Those without a leader that answers are left out.")
 
 
-def routes(relay: Callable[[], Kafka]) -> list[AnyRoute]:
+def routes(relay: Callable[[], InProcessClient]) -> list[AnyRoute]:
     async def tiers(call: AdminRequest) -> TopicTiers:
         kafka = relay()
         topic = kafka.topic(call, call.path["topic"])

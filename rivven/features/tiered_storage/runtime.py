@@ -23,7 +23,7 @@ from rivven.features.tiered_storage.partition_keys import PartitionKeys
 from rivven.features.tiered_storage.service import Tiering
 from rivven.features.tiered_storage.sweeper import Sweeper, register_folder
 from rivven.remote.bucket import Altered, BucketError, Missing
-from rivven.remote.manifest_reader import Archive
+from rivven.remote.manifest_reader import ManifestReader
 from rivven.remote.store import ForeignPrefix, NotWritable, RemoteStore
 
 if TYPE_CHECKING:
@@ -105,9 +105,9 @@ def _start_reencryption(
         return
     from rivven.features.tiered_storage.reencryption import Resealer
 
-    def archive_of(partition: Partition) -> Archive:
+    def archive_of(partition: Partition) -> ManifestReader:
         era = s.metadata.image.of(RemoteFolders).era(partition.topic_id)
-        return Archive(store, partition.topic_id, partition.index, tiering.keys_of(partition), era)
+        return ManifestReader(store, partition.topic_id, partition.index, tiering.keys_of(partition), era)
 
     rate = s.config.storage.encryption.reencrypt_bytes_per_second
     resealer = Resealer(s.metadata, manager, s.replicas.partitions_of, archive_of, rate)

@@ -44,7 +44,7 @@ from rivven.log.epochs import LeaderEpochs
 from rivven.log.remote_start import RemoteStart
 from rivven.log.retention import retained_start
 from rivven.remote.bucket import BucketError
-from rivven.remote.manifest_reader import Archive
+from rivven.remote.manifest_reader import ManifestReader
 from rivven.remote.manifest_writer import Fenced
 from rivven.remote.remote_log import RemoteLog
 from rivven.remote.sealing import PieceKeys
@@ -433,7 +433,7 @@ def _is_bucket_behind(led: LedPart) -> bool:
 
 
 async def begin_at_remote_end(
-    replicas: Replicas, partition: Partition, part: RemotePart, archive: Archive
+    replicas: Replicas, partition: Partition, part: RemotePart, archive: ManifestReader
 ) -> None:
     """Gives an idle replica an empty log that starts at the remote end. Raises KAFKA_STORAGE_ERROR.
 

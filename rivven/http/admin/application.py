@@ -27,8 +27,8 @@ from rivven.http.admin.realm_routing import realm_paths, split_realm_path
 from rivven.http.admin.reauthentication import AdmittedBody
 from rivven.http.admin.request_checks import (
     AsgiApplication,
-    Hygiene,
     Receive,
+    RequestChecks,
     Scope,
     Send,
     read_body,
@@ -75,7 +75,9 @@ def build_application(
     app = Router(rows, dispatch, admit, answered)
     document.describe(rows, version)
     probes = [row.path for row in rows if isinstance(row.permission, Open)]
-    return Hygiene(LateMount(app, CONSOLE_ROOT, build_console or (lambda: _refuse_console)), names, probes)
+    return RequestChecks(
+        LateMount(app, CONSOLE_ROOT, build_console or (lambda: _refuse_console)), names, probes
+    )
 
 
 async def _refuse_console(scope: Scope, receive: Receive, send: Send) -> None:
@@ -87,7 +89,7 @@ async def _refuse_console(scope: Scope, receive: Receive, send: Send) -> None:
 class Router:
     """The ASGI application that serves the routes `rows` to callers that `admit` accepts.
 
-    It must be wrapped in `Hygiene`.
+    It must be wrapped in `RequestChecks`.
     """
 
     def __init__(

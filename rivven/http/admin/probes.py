@@ -6,7 +6,14 @@ import json
 from collections.abc import Callable
 
 from rivven.http.admin.problem_details import Problem
-from rivven.http.admin.request_checks import AsgiApplication, Hygiene, Receive, Scope, Send, send_problem
+from rivven.http.admin.request_checks import (
+    AsgiApplication,
+    Receive,
+    RequestChecks,
+    Scope,
+    Send,
+    send_problem,
+)
 from rivven.http.admin.services import BrokerView
 
 PATHS = ("/livez", "/healthz", "/readyz", "/syncedz")
@@ -42,4 +49,4 @@ def probe_applications(broker: BrokerView) -> dict[bytes, AsgiApplication]:
         await send({"type": "http.response.start", "status": 200, "headers": headers})
         await send({"type": "http.response.body", "body": body})
 
-    return dict.fromkeys(map(str.encode, PATHS), Hygiene(answer, (), PATHS))
+    return dict.fromkeys(map(str.encode, PATHS), RequestChecks(answer, (), PATHS))

@@ -63,7 +63,7 @@ Send = Callable[[Message], Awaitable[None]]
 AsgiApplication = Callable[[Scope, Receive, Send], Awaitable[None]]
 
 
-class Hygiene:
+class RequestChecks:
     """ASGI middleware that refuses unsafe or malformed requests, and adds security headers to responses.
 
     `names` are the host names that callers may use, in lower case and without a port. `probes` are the

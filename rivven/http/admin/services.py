@@ -38,7 +38,7 @@ if TYPE_CHECKING:
     from rivven.cluster.peer_interfaces import Membership
     from rivven.cluster.replication.unclean_elections import UncleanElections
     from rivven.http.admin.resource_name_listing import NameSource
-    from rivven.http.relay.in_process_client import Kafka
+    from rivven.http.relay.in_process_client import InProcessClient
     from rivven.identity.certificate_service import ClientCertificates
     from rivven.keys.operations import KeyService, Signing
     from rivven.rights.data_residency import RegionGuard
@@ -127,7 +127,7 @@ class AdminServices(Struct, frozen=True):
     broker_secrets: SecretService
     audit_signing: Signing
     changes: Callable[[], ChangeFeed]
-    kafka: Callable[[], Kafka]
+    kafka: Callable[[], InProcessClient]
     """Sends Kafka requests in the caller's name, to whichever node leads the partition."""
     check_topic_deletion: Callable[[Names, str, int], Awaitable[None]]
     forget_copies: Callable[[Container[UUID]], Awaitable[None]]

@@ -14,7 +14,7 @@ from rivven.http.admin.large_responses import JSON
 from rivven.http.admin.problem_details import Problem, not_found
 from rivven.http.admin.resource_name_listing import NameSource, look_up_for_caller, names_visible_to_caller
 from rivven.http.admin.routes import AdminRequest, AnyRoute, Input, Raw, Route
-from rivven.http.relay.in_process_client import RELAYED, Kafka, raise_on_error
+from rivven.http.relay.in_process_client import RELAYED, InProcessClient, raise_on_error
 from rivven.http.views.responses import TEXT_LENGTH_MAX, ListQuery, answer, paginate
 from rivven.protocol import messages as m
 from rivven.protocol.api import ApiKey
@@ -45,7 +45,7 @@ class StoredRule(Input):
     rule: AclBinding
 
 
-def routes(kafka: Kafka, names: NameSource) -> list[AnyRoute]:
+def routes(kafka: InProcessClient, names: NameSource) -> list[AnyRoute]:
 
     async def listing(call: AdminRequest[object, ListQuery]) -> Raw:
         rules = list((kafka.metadata if call.realm is None else call.realm.metadata).image.acls[1])

@@ -55,7 +55,7 @@ _MEDIA_TYPES = {".html": "text/html", ".css": "text/css", ".js": "text/javascrip
 
 
 class Console:
-    """The console's ASGI application, behind `Hygiene`. Build it on a thread, because it reads files."""
+    """The console's ASGI application, behind `RequestChecks`. It reads files, so build it on a thread."""
 
     def __init__(
         self,

@@ -8,7 +8,7 @@ from rivven.cluster.metadata.config_entries import ConfigSource
 from rivven.http.admin.large_responses import JSON
 from rivven.http.admin.routes import AdminRequest, AnyRoute, Raw, Route
 from rivven.http.console.node_routes import NodeQuery
-from rivven.http.relay.in_process_client import Kafka, raise_on_error
+from rivven.http.relay.in_process_client import InProcessClient, raise_on_error
 from rivven.http.views.responses import answer
 from rivven.protocol import messages as m
 from rivven.protocol.api import ApiKey
@@ -21,7 +21,7 @@ _SOURCES = {
 }
 
 
-def routes(kafka: Kafka) -> list[AnyRoute]:
+def routes(kafka: InProcessClient) -> list[AnyRoute]:
     async def settings(call: AdminRequest[object, NodeQuery]) -> Raw:
         node, kind = call.query.node, m.DescribeConfigsRequest
         asked = kind.DescribeConfigsResource(

@@ -28,7 +28,7 @@ from rivven.http.admin.routes import AdminRequest, AnyRoute, Input, Raw, Route, 
 from rivven.http.console.data_rules import ConsoleRules
 from rivven.http.console.messages import FETCH_BYTES
 from rivven.http.relay.fetch import fetch
-from rivven.http.relay.in_process_client import Kafka, partitions_of
+from rivven.http.relay.in_process_client import InProcessClient, partitions_of
 from rivven.http.relay.produce import produce
 from rivven.http.views.consumers import Consumers, is_share
 from rivven.http.views.job_states import JobStates
@@ -92,7 +92,12 @@ class _ConsoleLogs:
     letters_at_once = LETTERS_AT_ONCE
 
     def __init__(
-        self, kafka: Kafka, workers: WorkerPool, rules: ConsoleRules, facts: RedriveFacts, call: AdminRequest
+        self,
+        kafka: InProcessClient,
+        workers: WorkerPool,
+        rules: ConsoleRules,
+        facts: RedriveFacts,
+        call: AdminRequest,
     ) -> None:
         self._facts = facts
         self._kafka, self._workers, self._rules, self._call = kafka, workers, rules, call
@@ -206,7 +211,7 @@ class _ConsoleLogs:
 
 
 class LetterRoutes:
-    def __init__(self, kafka: Kafka, workers: WorkerPool, rules: ConsoleRules) -> None:
+    def __init__(self, kafka: InProcessClient, workers: WorkerPool, rules: ConsoleRules) -> None:
         self._kafka, self._workers, self._rules = kafka, workers, rules
         self._facts = RedriveFacts(kafka)
         self._running = Counter[Principal]()
@@ -376,7 +381,7 @@ def _dead_letter_row(partition: int, offset: int, timestamp: int, *rest: Any) ->
     }
 
 
-def routes(kafka: Kafka, workers: WorkerPool, rules: ConsoleRules) -> list[AnyRoute]:
+def routes(kafka: InProcessClient, workers: WorkerPool, rules: ConsoleRules) -> list[AnyRoute]:
     on, data = LetterRoutes(kafka, workers, rules), (Reach.DATA, Filter())
     return [
         Route("GET", "/group/letters", *data, on.listing, "Dead letters", JSON, query=LettersQuery),

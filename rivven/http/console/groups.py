@@ -22,7 +22,7 @@ from rivven.http.admin.services import AdminServices
 from rivven.http.relay.in_process_client import (
     PARTITIONS_PER_REQUEST,
     RELAYED,
-    Kafka,
+    InProcessClient,
     partitions_of,
     raise_on_error,
     stored_topic,
@@ -103,7 +103,7 @@ class NewOffsets(Input):
 class GroupRoutes:
     """The handlers of the group pages. A lag is null while a partition's leader does not answer."""
 
-    def __init__(self, kafka: Kafka, services: AdminServices, explainer: Explainer) -> None:
+    def __init__(self, kafka: InProcessClient, services: AdminServices, explainer: Explainer) -> None:
         self._services, self._explainer = services, explainer
         self._kafka, self._consumers = kafka, Consumers(kafka)
 
@@ -294,7 +294,7 @@ def _summary(group: Any, topics: Iterable[str], lag: int | None) -> dict[str, An
     }
 
 
-def routes(kafka: Kafka, services: AdminServices, explainer: Explainer) -> list[AnyRoute]:
+def routes(kafka: InProcessClient, services: AdminServices, explainer: Explainer) -> list[AnyRoute]:
     on = GroupRoutes(kafka, services, explainer)
     return [
         Route(

@@ -15,7 +15,7 @@ from rivven.errors import RivvenError
 from rivven.http.admin.problem_details import Problem
 from rivven.http.admin.routes import AdminRequest
 from rivven.http.relay.fetch import fetch
-from rivven.http.relay.in_process_client import Kafka, partitions_of, stored_topic
+from rivven.http.relay.in_process_client import InProcessClient, partitions_of, stored_topic
 from rivven.records.cache_entries import partition_of
 from rivven.records.key_placement import KeyEvidence, KeySample
 from rivven.types import Operation, ResourceType
@@ -29,7 +29,13 @@ SAMPLING_SECONDS = 30
 
 
 async def find_key_partition(
-    kafka: Kafka, workers: WorkerPool, call: AdminRequest, topic: Topic, key: bytes, *, is_tombstone: bool
+    kafka: InProcessClient,
+    workers: WorkerPool,
+    call: AdminRequest,
+    topic: Topic,
+    key: bytes,
+    *,
+    is_tombstone: bool,
 ) -> int:
     """Returns the partition of a key. Raises a 409 if the caller must choose it."""
     if topic.partitions == 1 or topic.name.startswith(CACHE_PREFIX):
@@ -43,7 +49,12 @@ async def find_key_partition(
 
 class _TopicSampler:
     def __init__(
-        self, kafka: Kafka, workers: WorkerPool, call: AdminRequest, topic: Topic, evidence: KeyEvidence
+        self,
+        kafka: InProcessClient,
+        workers: WorkerPool,
+        call: AdminRequest,
+        topic: Topic,
+        evidence: KeyEvidence,
     ) -> None:
         self._kafka, self._workers, self._call = kafka, workers, call
         self._topic, self._evidence = topic, evidence

@@ -29,7 +29,7 @@ from rivven.http.admin.routes import AdminRequest, AnyRoute, Input, Raw, Route
 from rivven.http.console.data_rules import ConsoleRules
 from rivven.http.console.schemas import ConsoleSchemas
 from rivven.http.relay.fetch import fetch
-from rivven.http.relay.in_process_client import Kafka, partitions_of
+from rivven.http.relay.in_process_client import InProcessClient, partitions_of
 from rivven.http.views.responses import INT64_MAX, ROWS_MAX, TEXT_LENGTH_MAX, Name, Number, answer
 from rivven.records.field_conditions import FieldCondition
 from rivven.records.search import SearchResult, Wanted
@@ -90,7 +90,11 @@ class _Search:
     """One search request. It merges the partitions by timestamp, and keeps the order within each."""
 
     def __init__(
-        self, kafka: Kafka, workers: WorkerPool, schemas: ConsoleSchemas, call: AdminRequest[MessageQuery]
+        self,
+        kafka: InProcessClient,
+        workers: WorkerPool,
+        schemas: ConsoleSchemas,
+        call: AdminRequest[MessageQuery],
     ) -> None:
         self._kafka, self._workers, self._call = kafka, workers, call
         self._query = call.body
@@ -229,7 +233,9 @@ class _Search:
         return SearchResult(*found)
 
 
-def routes(kafka: Kafka, workers: WorkerPool, schemas: ConsoleSchemas, rules: ConsoleRules) -> list[AnyRoute]:
+def routes(
+    kafka: InProcessClient, workers: WorkerPool, schemas: ConsoleSchemas, rules: ConsoleRules
+) -> list[AnyRoute]:
     running = Counter[Principal]()
 
     async def search(call: AdminRequest[MessageQuery], **more: Any) -> Raw:

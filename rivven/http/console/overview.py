@@ -7,7 +7,7 @@ from rivven.cluster.node_reports import ReadHistory
 from rivven.core.time_slices import current_time_slice
 from rivven.http.admin.large_responses import JSON
 from rivven.http.admin.routes import AdminRequest, AnyRoute, Raw, Route
-from rivven.http.relay.in_process_client import Kafka, raise_on_error
+from rivven.http.relay.in_process_client import InProcessClient, raise_on_error
 from rivven.http.views.responses import answer
 from rivven.protocol import messages as m
 from rivven.protocol.api import ApiKey
@@ -15,7 +15,7 @@ from rivven.telemetry.usage_history import FIGURES, NODE, STEP_MS, STEPS, Charts
 from rivven.types import Operation
 
 
-def routes(kafka: Kafka) -> list[AnyRoute]:
+def routes(kafka: InProcessClient) -> list[AnyRoute]:
 
     async def history(call: AdminRequest) -> Raw:
         """Returns the last hour's charts, summed over all nodes. A namespace gets only its own."""

@@ -12,7 +12,7 @@ from rivven.http.admin.large_responses import JSON
 from rivven.http.admin.problem_details import Problem
 from rivven.http.admin.resource_name_listing import NameSource, names_visible_to_caller
 from rivven.http.admin.routes import AdminRequest, AnyRoute, Input, Raw, Route
-from rivven.http.relay.in_process_client import RELAYED, Kafka, raise_on_error
+from rivven.http.relay.in_process_client import RELAYED, InProcessClient, raise_on_error
 from rivven.http.views.responses import ListQuery, Name, answer, paginate
 from rivven.protocol import messages as m
 from rivven.protocol.api import ApiKey
@@ -48,7 +48,7 @@ def _alter_operation(key: str, text: str | None) -> _Alter.OpData:
         raise Problem(422, f"the quota {key} takes a number, or for bytes a size such as 10MiB") from None
 
 
-def routes(kafka: Kafka, names: NameSource) -> list[AnyRoute]:
+def routes(kafka: InProcessClient, names: NameSource) -> list[AnyRoute]:
 
     async def listing(call: AdminRequest[object, ListQuery]) -> Raw:
         request = m.DescribeClientQuotasRequest()

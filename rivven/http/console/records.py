@@ -18,7 +18,7 @@ from rivven.http.console.schemas import ConsoleSchemas
 from rivven.http.console.topic_effects import preview_trim
 from rivven.http.relay.in_process_client import (
     PARTITIONS_PER_REQUEST,
-    Kafka,
+    InProcessClient,
     partitions_of,
     raise_on_error,
 )
@@ -87,7 +87,7 @@ class NewStarts(Input):
 
 
 class RecordRoutes:
-    def __init__(self, kafka: Kafka, workers: WorkerPool, schemas: ConsoleSchemas) -> None:
+    def __init__(self, kafka: InProcessClient, workers: WorkerPool, schemas: ConsoleSchemas) -> None:
         self._kafka, self._workers, self._schemas = kafka, workers, schemas
 
     async def produce(self, call: AdminRequest[NewMessage]) -> Raw:
@@ -183,7 +183,7 @@ class RecordRoutes:
         return b"\0" + schema_id.to_bytes(4) + payload
 
 
-def routes(kafka: Kafka, workers: WorkerPool, schemas: ConsoleSchemas) -> list[AnyRoute]:
+def routes(kafka: InProcessClient, workers: WorkerPool, schemas: ConsoleSchemas) -> list[AnyRoute]:
     on, path = RecordRoutes(kafka, workers, schemas), "/topics/{topic}/messages"
     write, describe, delete = (
         Permission(operation, ResourceType.TOPIC, "{topic}")

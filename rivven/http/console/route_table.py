@@ -28,7 +28,7 @@ from rivven.http.console import (
 )
 from rivven.http.console.data_rules import ConsoleRules
 from rivven.http.console.schemas import ConsoleSchemas
-from rivven.http.relay.in_process_client import Kafka
+from rivven.http.relay.in_process_client import InProcessClient
 from rivven.http.views.responses import ROWS_MAX, answer, rights
 from rivven.identity.tokens.token_service import may_manage_tokens
 from rivven.rights.explain import Explainer
@@ -105,7 +105,7 @@ def console_routes(
         )
 
     readings = {*_READINGS, *_RULES}
-    kafka = Kafka(questions, services.metadata)
+    kafka = InProcessClient(questions, services.metadata)
     everywhere: list[AnyRoute] = [
         Route(
             "GET", "/me", Reach.DATA, Self_("about the caller only"), me, "Who is logged in, and where", JSON

@@ -20,7 +20,7 @@ from rivven.http.admin.large_responses import JSON
 from rivven.http.admin.messaging.topics import find_visible_exports
 from rivven.http.admin.routes import AdminRequest, AnyRoute, Input, Raw, Route
 from rivven.http.admin.services import AdminServices
-from rivven.http.relay.in_process_client import Kafka
+from rivven.http.relay.in_process_client import InProcessClient
 from rivven.http.relay.topic_changes import TopicChanges
 from rivven.http.relay.topic_contents import measure_contents, read_held_offsets
 from rivven.http.views.consumers import Consumers, topics_of_members
@@ -60,7 +60,7 @@ class CreationQuery(Input):
 
 
 class TopicPreviews:
-    def __init__(self, kafka: Kafka, services: AdminServices) -> None:
+    def __init__(self, kafka: InProcessClient, services: AdminServices) -> None:
         self._kafka, self._services, self._consumers = kafka, services, Consumers(kafka)
 
     async def creation(self, call: AdminRequest[object, CreationQuery]) -> Raw:
@@ -111,7 +111,7 @@ class TopicPreviews:
 
 
 async def preview_trim(
-    kafka: Kafka, call: AdminRequest, topic: Topic, deleted: Mapping[int, range]
+    kafka: InProcessClient, call: AdminRequest, topic: Topic, deleted: Mapping[int, range]
 ) -> list[Effect]:
     """Returns what groups would miss. Raises RivvenError if the records cannot be deleted."""
     metadata = kafka.metadata
@@ -143,7 +143,7 @@ def _answer_effects(effects: Iterable[Effect]) -> Raw:
     return answer(effects=[asdict(effect) for effect in effects])
 
 
-def routes(kafka: Kafka, services: AdminServices) -> list[AnyRoute]:
+def routes(kafka: InProcessClient, services: AdminServices) -> list[AnyRoute]:
     on, one, summary = TopicPreviews(kafka, services), "/topics/{topic}", "What would be lost"
     anybody = Self_("it judges only the values in the request")
     alter = Permission(Operation.ALTER_CONFIGS, _TOPIC, "{topic}")

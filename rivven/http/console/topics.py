@@ -19,7 +19,7 @@ from rivven.core.time_slices import current_time_slice
 from rivven.http.admin.large_responses import JSON
 from rivven.http.admin.routes import AdminRequest, AnyRoute, Input, Raw, Route
 from rivven.http.console.topic_rates import SHORTEST_SECONDS, TopicRates
-from rivven.http.relay.in_process_client import RELAYED, Kafka, partitions_of, stored_topic
+from rivven.http.relay.in_process_client import RELAYED, InProcessClient, partitions_of, stored_topic
 from rivven.http.relay.topic_changes import TopicChanges
 from rivven.http.views.consumers import Consumers
 from rivven.http.views.responses import (
@@ -74,7 +74,7 @@ class SettingValue(Input):
 class TopicRoutes:
     """The handlers of the topic pages. A figure is null if its leader is silent or the caller is denied."""
 
-    def __init__(self, kafka: Kafka) -> None:
+    def __init__(self, kafka: InProcessClient) -> None:
         self._kafka, self._consumers, self._rates = kafka, Consumers(kafka), TopicRates()
 
     async def listing(self, call: AdminRequest[object, TopicsQuery]) -> Raw:
@@ -293,7 +293,7 @@ def _sum_over_partitions(values: Mapping[PartitionByName, int], topic: Topic) ->
         return None
 
 
-def routes(kafka: Kafka) -> list[AnyRoute]:
+def routes(kafka: InProcessClient) -> list[AnyRoute]:
     on, one = TopicRoutes(kafka), "/topics/{topic}"
     describe = Permission(Operation.DESCRIBE, ResourceType.TOPIC, "{topic}")
     return [

@@ -10,7 +10,7 @@ from rivven.cluster.metadata.topic_names import TRANSACTION_TOPIC
 from rivven.http.admin.large_responses import JSON
 from rivven.http.admin.problem_details import not_found
 from rivven.http.admin.routes import AdminRequest, AnyRoute, Input, Raw, Route
-from rivven.http.relay.in_process_client import Kafka, raise_on_error
+from rivven.http.relay.in_process_client import InProcessClient, raise_on_error
 from rivven.http.views.responses import ListQuery, Name, answer, paginate
 from rivven.protocol import messages as m
 from rivven.protocol.api import ApiKey
@@ -31,7 +31,7 @@ class OneTransaction(Input):
 
 
 class TransactionRoutes:
-    def __init__(self, kafka: Kafka) -> None:
+    def __init__(self, kafka: InProcessClient) -> None:
         self._kafka = kafka
         self._questions = kafka.questions
 
@@ -88,7 +88,7 @@ def _transaction_info(call: AdminRequest, found: Any) -> dict[str, Any]:
     }
 
 
-def routes(kafka: Kafka) -> list[AnyRoute]:
+def routes(kafka: InProcessClient) -> list[AnyRoute]:
     on = TransactionRoutes(kafka)
     return [
         Route(

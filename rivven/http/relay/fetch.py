@@ -18,7 +18,7 @@ from rivven.api.fetch import READ_COMMITTED
 from rivven.cluster.metadata.topic_state import Topic
 from rivven.errors import ErrorCode, OffsetOutOfRange, RivvenError, copy_to_raise, without_traceback
 from rivven.http.relay.debts import InDebt
-from rivven.http.relay.in_process_client import Caller, Kafka, raise_on_error
+from rivven.http.relay.in_process_client import Caller, InProcessClient, raise_on_error
 from rivven.http.relay.leaders import FIRST_PAUSE_S, PATIENCE_S, Leaders, not_known_yet
 from rivven.protocol import messages as m
 from rivven.protocol.api import ApiKey
@@ -84,7 +84,7 @@ class _Asked(NamedTuple):
 
 
 async def fetch(
-    kafka: Kafka,
+    kafka: InProcessClient,
     call: Caller,
     topic: Topic,
     offsets: Mapping[int, int],

@@ -71,7 +71,7 @@ class OnBehalf(NamedTuple):
 Caller = AdminRequest | OnBehalf
 
 
-class Kafka:
+class InProcessClient:
     """Sends Kafka requests on behalf of HTTP callers, and holds them to their quotas (`debts`). Only the
     event loop uses it. Records are written by `produce.produce`, and read by `fetch.fetch`.
     """

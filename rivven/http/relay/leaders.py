@@ -8,7 +8,7 @@ from typing import Any
 
 from rivven.cluster.metadata.topic_state import Topic
 from rivven.errors import ErrorCode, RivvenError, UnknownTopicOrPartition
-from rivven.http.relay.in_process_client import Caller, Kafka
+from rivven.http.relay.in_process_client import Caller, InProcessClient
 from rivven.protocol.api import ApiKey
 
 PATIENCE_S = 8.0
@@ -34,7 +34,7 @@ UNAVAILABLE = frozenset(
 class Leaders:
     """The leaders of a topic during one write or read. The topic is known by its id, not by its name."""
 
-    def __init__(self, kafka: Kafka, call: Caller, topic: Topic, patience_s: float) -> None:
+    def __init__(self, kafka: InProcessClient, call: Caller, topic: Topic, patience_s: float) -> None:
         self._kafka = kafka
         self._call = call
         self._topic_id = topic.topic_id

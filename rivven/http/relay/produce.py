@@ -24,7 +24,7 @@ from rivven.cluster.metadata.topic_state import Topic
 from rivven.cluster.peer_interfaces import Unreachable
 from rivven.errors import ErrorCode, PartitionDeleted, RivvenError, copy_to_raise, without_traceback
 from rivven.http.relay.debts import InDebt
-from rivven.http.relay.in_process_client import Caller, Kafka
+from rivven.http.relay.in_process_client import Caller, InProcessClient
 from rivven.http.relay.leaders import PATIENCE_S, Leaders, not_known_yet
 from rivven.protocol import messages as m
 from rivven.protocol.api import ApiKey
@@ -71,7 +71,7 @@ class Produced(NamedTuple):
 
 
 async def produce(
-    kafka: Kafka,
+    kafka: InProcessClient,
     call: Caller,
     topic: Topic,
     batches: Sequence[tuple[int, bytes | bytearray]],

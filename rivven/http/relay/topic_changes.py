@@ -7,7 +7,7 @@ from collections.abc import Mapping
 from rivven.api.configs import ConfigResource
 from rivven.config.units import to_plain_number
 from rivven.http.admin.routes import AdminRequest
-from rivven.http.relay.in_process_client import Kafka, raise_on_error
+from rivven.http.relay.in_process_client import InProcessClient, raise_on_error
 from rivven.protocol import messages as m
 from rivven.protocol.api import ApiKey
 
@@ -19,7 +19,7 @@ _SET, _DELETE = 0, 1
 class TopicChanges:
     """Changes one topic with one caller's rights. The topic is named as in the caller's namespace."""
 
-    def __init__(self, kafka: Kafka, call: AdminRequest, name: str) -> None:
+    def __init__(self, kafka: InProcessClient, call: AdminRequest, name: str) -> None:
         self._kafka, self._call, self._name = kafka, call, name
 
     async def create(

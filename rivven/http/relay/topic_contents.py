@@ -5,13 +5,13 @@ from __future__ import annotations
 from rivven.api.offsets import EARLIEST, EARLIEST_LOCAL, LATEST
 from rivven.cluster.metadata.topic_state import Topic
 from rivven.http.admin.routes import AdminRequest
-from rivven.http.relay.in_process_client import Kafka, partitions_of
+from rivven.http.relay.in_process_client import InProcessClient, partitions_of
 from rivven.types import Operation, PartitionByName, ResourceType
 from rivven_shared.effects.retention import Contents, RetentionChange, count_records_before
 
 
 async def read_held_offsets(
-    kafka: Kafka, call: AdminRequest, topic: Topic
+    kafka: InProcessClient, call: AdminRequest, topic: Topic
 ) -> dict[PartitionByName, range] | None:
     """Returns the offsets that each partition holds, or None unless that is known of all."""
     if not call.access.sees(Operation.DESCRIBE, ResourceType.TOPIC, call.stored_topic(topic.name)):
@@ -22,7 +22,7 @@ async def read_held_offsets(
 
 
 async def measure_contents(
-    kafka: Kafka, call: AdminRequest, topic: Topic, change: RetentionChange
+    kafka: InProcessClient, call: AdminRequest, topic: Topic, change: RetentionChange
 ) -> Contents:
     """Measures those of a topic's contents that matter to the change."""
     if not change.loses_records or (held := await read_held_offsets(kafka, call, topic)) is None:

@@ -15,7 +15,12 @@ from rivven.errors import RivvenError
 from rivven.groups.consumer.embedded_protocol import read_assignment
 from rivven.http.admin.problem_details import Problem, not_found
 from rivven.http.admin.routes import AdminRequest
-from rivven.http.relay.in_process_client import PARTITIONS_PER_REQUEST, Kafka, raise_on_error, stored_topic
+from rivven.http.relay.in_process_client import (
+    PARTITIONS_PER_REQUEST,
+    InProcessClient,
+    raise_on_error,
+    stored_topic,
+)
 from rivven.protocol import messages as m
 from rivven.protocol.api import ApiKey
 from rivven.shards.sharding import shard_of
@@ -81,7 +86,7 @@ def _subscribes(group: Any) -> bool:
 class Consumers:
     """Queries the group coordinators. Whatever a coordinator refuses or does not answer is left out."""
 
-    def __init__(self, kafka: Kafka) -> None:
+    def __init__(self, kafka: InProcessClient) -> None:
         self._kafka = kafka
 
     def coordinator(self, call: AdminRequest, group: str) -> int:

@@ -21,7 +21,7 @@ from rivven.groups.share.group import has_jobs
 from rivven.groups.share.open_jobs import OpenJobs
 from rivven.http.admin.messaging.topics import find_visible_exports
 from rivven.http.admin.routes import AdminRequest
-from rivven.http.relay.in_process_client import Kafka, partitions_of
+from rivven.http.relay.in_process_client import InProcessClient, partitions_of
 from rivven.http.relay.job_questions import CountJobsInLog, ListOpenJobs
 from rivven.http.views.consumers import Consumers, is_share
 from rivven.protocol.namespaces import prefix_of
@@ -48,7 +48,7 @@ class _Unanswered(Exception):
 class JobPreviews:
     """Serves one request, whose previews share the bounds."""
 
-    def __init__(self, kafka: Kafka, call: AdminRequest) -> None:
+    def __init__(self, kafka: InProcessClient, call: AdminRequest) -> None:
         self._kafka = kafka
         self._call = call
         self._consumers = Consumers(kafka)

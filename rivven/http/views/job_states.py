@@ -14,7 +14,7 @@ from rivven.core.time_slices import iterate_with_pauses
 from rivven.errors import RivvenError
 from rivven.groups.share.job_counts import PartitionJobs
 from rivven.http.admin.routes import AdminRequest
-from rivven.http.relay.in_process_client import Kafka, partitions_of
+from rivven.http.relay.in_process_client import InProcessClient, partitions_of
 from rivven.http.relay.job_questions import CountJobs
 from rivven.http.views.consumers import Consumers
 from rivven.http.views.job_counts import JobCounts
@@ -34,7 +34,7 @@ class UnsentLetters(NamedTuple):
 class JobStates:
     """Queries the states of one share group's jobs (its records) for a caller who may describe the group."""
 
-    def __init__(self, kafka: Kafka, call: AdminRequest, group: str) -> None:
+    def __init__(self, kafka: InProcessClient, call: AdminRequest, group: str) -> None:
         self._kafka, self._call, self._group = kafka, call, group
         name = kafka.metadata.image.of(GroupConfigs).text(call.stored(group), DEAD_LETTER_TOPIC)
         seen = name and call.access.sees(Operation.DESCRIBE, ResourceType.TOPIC, call.stored(name))

@@ -36,7 +36,7 @@ from rivven.http.admin.access.access_denials import (
 )
 from rivven.http.admin.routes import AdminRequest
 from rivven.http.admin.services import AdminServices
-from rivven.http.relay.in_process_client import Kafka
+from rivven.http.relay.in_process_client import InProcessClient
 from rivven.http.relay.lag_questions import ASK_SECONDS, FindWaitingRecords, InspectGroup, ListThrottles
 from rivven.http.views.consumers import Consumers, SeenMember
 from rivven.protocol import messages as m
@@ -79,7 +79,7 @@ class LagExplanation:
 
     def __init__(
         self,
-        kafka: Kafka,
+        kafka: InProcessClient,
         services: AdminServices,
         explainer: Explainer,
         call: AdminRequest,

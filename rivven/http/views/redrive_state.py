@@ -14,7 +14,7 @@ from rivven.cluster.metadata.topic_state import Topic
 from rivven.errors import UnknownTopicOrPartition
 from rivven.http.admin.problem_details import Problem
 from rivven.http.admin.routes import AdminRequest, missing_right_problem
-from rivven.http.relay.in_process_client import Kafka
+from rivven.http.relay.in_process_client import InProcessClient
 from rivven.http.relay.job_questions import HoldLetters, ListHeldLetters
 from rivven.http.views.consumers import Consumers
 from rivven.types import Operation, ResourceType
@@ -24,7 +24,7 @@ CATCH_UP_SECONDS = 5.0
 
 
 class RedriveFacts:
-    def __init__(self, kafka: Kafka) -> None:
+    def __init__(self, kafka: InProcessClient) -> None:
         self._kafka = kafka
         self._news = CatchUp(kafka.metadata)
 

@@ -20,7 +20,7 @@ from rivven.config.load import CONFIG_BYTES_MAX
 from rivven.config.models import Config
 from rivven.config.oidc import OidcIssuerConfig, issuers_problem
 from rivven.core.plugin_lookup import how_to_install
-from rivven.core.reloadable_file import FollowedFile, error_reason
+from rivven.core.reloadable_file import ReloadableFile, error_reason
 from rivven.core.start_failures import ExitCode, StartFailed
 from rivven.core.tasks import Tasks
 from rivven.core.watched_files import WatchedFiles
@@ -222,15 +222,15 @@ class Oidc:
         self.issuers.replace([trusted_issuer(each) for each in trusted.values()])
 
 
-def issuers_file(config: Config, metrics: Metrics) -> FollowedFile | None:
+def issuers_file(config: Config, metrics: Metrics) -> ReloadableFile | None:
     """The file with more issuers, if there is one."""
     path = config.auth.oidc.issuers_file
     if path is None:
         return None
-    return FollowedFile(ISSUERS_FILE, path, CONFIG_BYTES_MAX, "`issuers: []`", metrics)
+    return ReloadableFile(ISSUERS_FILE, path, CONFIG_BYTES_MAX, "`issuers: []`", metrics)
 
 
-def load_initial_issuers(config: Config, file: FollowedFile | None) -> FirstIssuers:
+def load_initial_issuers(config: Config, file: ReloadableFile | None) -> FirstIssuers:
     """Load the trusted issuers when the broker starts. Raises StartFailed."""
     if config.auth.oidc.given:
         _require_extra()
@@ -254,7 +254,7 @@ def load_initial_issuers(config: Config, file: FollowedFile | None) -> FirstIssu
     return FirstIssuers(listed, content, of_kubernetes)
 
 
-def _listed_issuers(config: Config, file: FollowedFile | None) -> tuple[list[OidcIssuerConfig], bytes]:
+def _listed_issuers(config: Config, file: ReloadableFile | None) -> tuple[list[OidcIssuerConfig], bytes]:
     """The issuers of the configuration and of the file, and the file's content. Raises ConfigError."""
     configured, content = list(config.auth.oidc.issuers), b""
     if file is not None:

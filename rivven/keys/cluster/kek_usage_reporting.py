@@ -9,7 +9,7 @@ from contextlib import suppress
 from rivven.cluster.metadata.key_operations import ClaimKeys, KeyOrders, MemberKeys, kek_claim_id
 from rivven.cluster.metadata.replica_history import KEY_SETTING
 from rivven.cluster.metadata.service import MetadataService
-from rivven.keys.metered_provider import ObservedProvider
+from rivven.keys.metered_provider import MeteredProvider
 from rivven.keys.shredding.signing import ErasureSigning
 from rivven.keys.topic_keys import TopicKeys
 from rivven_keys.provider import KeyGone, KeyProviderError, KeyRefused, WrappedKey
@@ -23,7 +23,7 @@ class KeyClaims:
     def __init__(
         self,
         metadata: MetadataService,
-        provider: ObservedProvider,
+        provider: MeteredProvider,
         topic_keys: TopicKeys,
         signing: ErasureSigning,
     ) -> None:

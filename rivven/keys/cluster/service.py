@@ -25,7 +25,7 @@ from rivven.cluster.metadata.key_operations import CAVEATS_LEVEL, Caveats, GiveO
 from rivven.cluster.metadata.nodes import node_of
 from rivven.cluster.metadata.replica_history import KEY_SETTING
 from rivven.cluster.metadata.service import MetadataService
-from rivven.cluster.peer_interfaces import Buffers, Call, Links, Peer, Unanswered, Unreachable, decoded
+from rivven.cluster.peer_interfaces import Buffers, Call, Peer, PeerCalls, Unanswered, Unreachable, decoded
 from rivven.core.tasks import Tasks
 from rivven.errors import ErrorCode, InvalidConfig, InvalidRequest, RivvenError, StorageFailed
 from rivven.keys.cluster.erasure_certificate import ClusterErasure
@@ -87,7 +87,7 @@ class ClusterKeys:
         check_name: Callable[[str], Awaitable[None]],
         metadata: MetadataService,
         reached: Callable[[int], Awaitable[None]],
-        links: Links,
+        links: PeerCalls,
         tasks: Tasks,
         entropy: Entropy,
     ) -> None:

@@ -18,7 +18,7 @@ from rivven.log.segment import base_offset_of
 
 
 @dataclass(frozen=True, slots=True)
-class Traces:
+class SealedTopicScan:
     """The topics that have a partition directory on this disk, and those of them that have an encrypted
     segment.
     """
@@ -27,10 +27,10 @@ class Traces:
     sealed: set[UUID] = field(default_factory=set)
 
 
-def scan_topics(files: Files, partitions_path: str, topic_ids: Collection[UUID]) -> Traces:
+def scan_topics(files: Files, partitions_path: str, topic_ids: Collection[UUID]) -> SealedTopicScan:
     """Returns which of these topics have partition directories, and encrypted segments. Raises OSError."""
     asked = {str(topic_id): topic_id for topic_id in topic_ids}
-    found = Traces()
+    found = SealedTopicScan()
     for name in files.list(partitions_path):
         text, _, number = name.rpartition("-")
         topic_id = asked.get(text)

@@ -57,7 +57,7 @@ from rivven.log.segment import Segment, base_offset_of, segment_bases
 from rivven.log.segment_index import companion_files
 from rivven.log.truncated_data import cut_file_names, kept_bytes, set_segment_aside
 from rivven.log.wal_format import WAL_NAMES
-from rivven.log.wal_inspection import WalProblem, WalSurvey
+from rivven.log.wal_inspection import WalInspection, WalProblem
 
 
 class Doubt(NamedTuple):
@@ -123,7 +123,7 @@ class Repair:
         self._partitions = [name for name in partitions if not name.endswith(".deleted")]
         self._log_start: int | None = None
         self._found: list[_Searched] = []
-        self.wal: WalSurvey | None = None
+        self.wal: WalInspection | None = None
         """The write-ahead log that `declare_lost` replays. `losses` finds it."""
         self.doubts: list[Doubt] = []
         """The partitions that may have lost their newest records with lost frames of the write-ahead log."""
@@ -157,7 +157,7 @@ class Repair:
     def losses(self, position: int | None) -> list[Loss]:
         """Returns the damaged or missing parts. With `position`, returns the batch there, damaged or not."""
         view = ReplayedFiles(self._files, self._root)
-        wal = view.wal or WalSurvey()
+        wal = view.wal or WalInspection()
         if self._all_partitions or not wal.damage:
             self.wal = view.wal
         elif self._log_start is None:
@@ -220,7 +220,7 @@ class Repair:
         """Searches one partition for lost records, and notes whether damage to the write-ahead log may have
         cost it more.
         """
-        wal = view.wal or WalSurvey()
+        wal = view.wal or WalInspection()
         losses, end, _ = find_losses(files, directory, notes, known)
         name = entry_prefix(key_of(directory.rpartition("/")[2]))
         doubted = wal.frames_lost and name not in view.exact
@@ -299,7 +299,7 @@ class Repair:
         if self.wal is not None:
             self._replay(self.wal)
 
-    def _replay(self, wal: WalSurvey) -> None:
+    def _replay(self, wal: WalInspection) -> None:
         """Replays the write-ahead log. Partitions that may have lost records are first taken offline if they
         are replicas, and otherwise get a new leader epoch.
         """

@@ -22,7 +22,7 @@ from rivven.log.framed_file import FormatTooNew, FramedFileDamaged
 from rivven.log.identity import LOCK_NAME
 from rivven.log.offline.overlay_files import Draft, DraftFile
 from rivven.log.wal_format import segment_of
-from rivven.log.wal_inspection import WalSurvey, exists_or_is_required, inspect_wal
+from rivven.log.wal_inspection import WalInspection, exists_or_is_required, inspect_wal
 from rivven.log.wal_segment_check import entries_in
 
 
@@ -57,7 +57,7 @@ class ReplayedFiles(WrappedFiles):
     def size(self, path: str) -> int:
         return self.open(path, "read").size()
 
-    def _replay(self, wal: WalSurvey) -> None:
+    def _replay(self, wal: WalInspection) -> None:
         ends: dict[bytes, int] = {}
         for entry in entries_in(self._files, wal.frames):
             ends[entry.name] = entry.end_offset

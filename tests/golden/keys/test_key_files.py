@@ -22,7 +22,7 @@ from cryptography.hazmat.primitives.kdf.hkdf import HKDF
 from rivven.keys.bootstrap import MetadataKey
 from rivven.keys.key_store import open_key_store
 from rivven.keys.keyring_file import KeyringFile
-from rivven.keys.metered_provider import ObservedProvider
+from rivven.keys.metered_provider import MeteredProvider
 from rivven.keys.secrets import TOKEN_HASH, Secrets
 from rivven.keys.topic_keyring import decode_ring
 from rivven.log.encryption.sealing import parse_segment_header
@@ -79,7 +79,7 @@ def test_keyrings_of_earlier_versions_open(files: CrashFiles, name: str) -> None
 
 def test_key_files_of_earlier_versions_decrypt_from_the_keyring_down_to_a_data_key(files: CrashFiles) -> None:
     provider = KeyringFile(files, "/keyring", None, never)
-    metadata_key = MetadataKey.load(files, "/data/encryption.key", ObservedProvider(provider), "cluster-1")
+    metadata_key = MetadataKey.load(files, "/data/encryption.key", MeteredProvider(provider), "cluster-1")
     assert metadata_key is not None and metadata_key.journal_key().hex() == JOURNAL_KEY
     store = open_key_store(files, "/keys", "cluster-1", may_create=False)
     assert store.operation() == {"kind": "none"}

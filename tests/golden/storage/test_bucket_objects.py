@@ -12,7 +12,7 @@ from msgspec import msgpack
 
 from rivven.clock import SystemClock
 from rivven.remote.faults import BucketFaults
-from rivven.remote.manifest_reader import Archive
+from rivven.remote.manifest_reader import ManifestReader
 from rivven.remote.sealing import NoKeys
 from rivven.remote.store import OwnerMark, RemoteStore, read_owner
 from rivven.testing.bucket import FakeBucket
@@ -29,7 +29,7 @@ def test_bucket_objects_of_format_1_are_still_read():
         bucket = FakeBucket()
         bucket.objects = dict(OBJECTS)
         assert (await read_owner(bucket))[0] == OwnerMark("ours", 0)
-        archive = Archive(RemoteStore(bucket, BucketFaults(), SystemClock()), TOPIC, 0, NoKeys())
+        archive = ManifestReader(RemoteStore(bucket, BucketFaults(), SystemClock()), TOPIC, 0, NoKeys())
         assert await archive.load() and (archive.start, archive.end) == (0, 5)
         return [await archive.download(piece) async for piece in archive.pieces()]
 

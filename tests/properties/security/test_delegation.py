@@ -12,7 +12,7 @@ import pytest
 from rivven.cluster.metadata import forwarding
 from rivven.cluster.metadata.commands import CreateAcls, RemoveAcls
 from rivven.cluster.metadata.controller import MetadataMachine
-from rivven.cluster.metadata.effective_broker_configs import BrokerValues
+from rivven.cluster.metadata.effective_broker_configs import EffectiveBrokerConfigs
 from rivven.cluster.metadata.roles import DynamicRole, GrantRole, PutRole, RevokeRole, Roles
 from rivven.cluster.metadata.tenants.realms import CreateNamespace, CreateTenant, InRealm, Realms, Tenant
 from rivven.config.broker_settings import broker_defaults
@@ -50,7 +50,7 @@ def subject_of(user, host=HOSTS[0], scope=None):
 class World:
     def __init__(self, seed):
         self.random = random.Random(seed)
-        self.machine = MetadataMachine(BrokerValues(1, broker_defaults()))
+        self.machine = MetadataMachine(EffectiveBrokerConfigs(1, broker_defaults()))
         self.run(CreateTenant(Tenant("t")))
         for name in NAMESPACES:
             self.run(CreateNamespace(name))

@@ -13,7 +13,7 @@ import random
 from collections import Counter, deque
 from uuid import UUID
 
-from rivven.cluster.metadata.effective_broker_configs import BrokerValues
+from rivven.cluster.metadata.effective_broker_configs import EffectiveBrokerConfigs
 from rivven.cluster.metadata.image import MetadataImage
 from rivven.cluster.metadata.topics import PartitionsAdded, TopicCreated
 from rivven.config.broker_settings import BROKER_SETTINGS
@@ -37,7 +37,7 @@ TIMEOUT_MS = 40_000
 
 def new_image():
     return MetadataImage(
-        BrokerValues(1, {name: setting.default for name, setting in BROKER_SETTINGS.items()})
+        EffectiveBrokerConfigs(1, {name: setting.default for name, setting in BROKER_SETTINGS.items()})
     )
 
 

@@ -8,7 +8,7 @@ import pytest
 
 from rivven.cluster.metadata.commands import CreateTopic, DeleteTopic, PurgeTopic, RestoreTopic
 from rivven.cluster.metadata.controller import MetadataMachine
-from rivven.cluster.metadata.effective_broker_configs import BrokerValues
+from rivven.cluster.metadata.effective_broker_configs import EffectiveBrokerConfigs
 from rivven.cluster.metadata.soft_delete import oldest_first
 from rivven.config.broker_settings import broker_defaults
 from rivven.errors import ErrorCode
@@ -29,7 +29,7 @@ class World:
     def __init__(self, seed):
         self.random, self.now = random.Random(seed), 0
         self.clock = RestlessClock(lambda: self.now, seed)
-        self.metadata = MetadataMachine(BrokerValues(1, broker_defaults()))
+        self.metadata = MetadataMachine(EffectiveBrokerConfigs(1, broker_defaults()))
         self.image, self.log = self.metadata.image, []
         self.committed, self.staged = {}, {}
         self.crash()

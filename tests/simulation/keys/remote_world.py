@@ -17,7 +17,7 @@ from rivven.cluster.metadata.bucket_key_holders import (
     rotation_round_of_key,
 )
 from rivven.cluster.metadata.controller import MetadataMachine
-from rivven.cluster.metadata.effective_broker_configs import BrokerValues
+from rivven.cluster.metadata.effective_broker_configs import EffectiveBrokerConfigs
 from rivven.cluster.metadata.nodes import ENCRYPTED, ClusterChanged, Node, NodeChanged, member_of
 from rivven.cluster.metadata.partition_state import PartitionRow
 from rivven.cluster.metadata.topics import Placed, TopicCreated
@@ -43,7 +43,7 @@ BATCH = batch_of(b"value")
 
 
 def machine(node_id):
-    return MetadataMachine(BrokerValues(node_id, broker_defaults()))
+    return MetadataMachine(EffectiveBrokerConfigs(node_id, broker_defaults()))
 
 
 class Manifest:

@@ -23,7 +23,7 @@ from rivven.keys.key_store import open_key_store
 from rivven.keys.topic_keys import KeySettings, TopicKeys
 from rivven.log.encryption.reencryption import Reencryptor
 from rivven.log.encryption.sealed_only_topics import SealedSurvey
-from rivven.log.encryption.sealed_topic_scan import Traces, scan_topics
+from rivven.log.encryption.sealed_topic_scan import SealedTopicScan, scan_topics
 from rivven.testing.files import CrashFiles, PowerCut
 from rivven_keys.provider import KeyContext
 from tests.seeds import seeds
@@ -144,9 +144,9 @@ class Life:
                 site.promised.append(bytes(site.perhaps.pop()))
 
 
-def _traces(files: CrashFiles, asked: Any) -> Traces:
+def _traces(files: CrashFiles, asked: Any) -> SealedTopicScan:
     if not files.exists("/data/partitions"):
-        return Traces()
+        return SealedTopicScan()
     return scan_topics(files, "/data/partitions", asked)
 
 

@@ -16,7 +16,7 @@ from rivven.log.checkpoint import ENDS_NAME
 from rivven.log.directory import LogDirectory
 from rivven.log.identity import DirectoryRefused
 from rivven.log.wal_format import WAL_NAMES, padded
-from rivven.log.wal_inspection import WalSurvey, inspect_wal
+from rivven.log.wal_inspection import WalInspection, inspect_wal
 from rivven.log.wal_segment_check import Targets
 from rivven.testing.threads import StepThreads
 from tests.seeds import seeds
@@ -74,7 +74,7 @@ class Mishaps(Sharing):
         return True
 
     def mishap(self) -> None:
-        frames = (inspect_wal(self.files, ROOT) or WalSurvey()).frames
+        frames = (inspect_wal(self.files, ROOT) or WalInspection()).frames
         if not frames:
             return
         mishaps = [self.unreadable_folder, self.missing_folder, self.older_ends]
@@ -164,7 +164,7 @@ def test_extra_fault_at_the_start_after_a_power_failure_loses_no_acknowledged_re
 
 def _leftovers_unless_named(files, root):
     named = wal_inspection._required_wal(files, root) is not None
-    return inspect_wal(files, root) if named else WalSurvey()
+    return inspect_wal(files, root) if named else WalInspection()
 
 
 LOST = "is offline|was durable|an acknowledged batch is missing|is gone or changed|a loss would go unnoticed"

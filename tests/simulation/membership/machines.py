@@ -110,7 +110,7 @@ class Threads:
             self.jobs.popleft()()
 
 
-class Links:
+class PeerCalls:
     """Stands in for `PeerNetwork`. As there, both ends judge a peer at the login and at `recheck`."""
 
     secret_ids = ("secret",)

@@ -28,7 +28,7 @@ from rivven.core.start_failures import StartFailed
 from rivven.errors import ErrorCode, RivvenError
 from rivven.log import disk_reserve
 from rivven.telemetry import Metrics
-from tests.simulation.membership.machines import CURRENT, Disk, Links, Loop, Threads
+from tests.simulation.membership.machines import CURRENT, Disk, Loop, PeerCalls, Threads
 from tests.unit.clock import WanderingClock
 
 with suppress(ModuleNotFoundError):  # The mark `cluster` skips the tests then.
@@ -204,7 +204,7 @@ class World(logging.Handler):
             is_new = property(lambda self: not self.files.exists("/data/identity.json"))
             patch.setattr(storage.Storage, "is_new", is_new)
             patch.setattr(disk_reserve, "BYTES_MIN", 4096)
-            patch.setattr(cluster, "PeerNetwork", Links)
+            patch.setattr(cluster, "PeerNetwork", PeerCalls)
             patch.setattr(raft_member, "randrange", self.random.randrange)
             patch.setattr(logger, "handlers", [self])
             try:

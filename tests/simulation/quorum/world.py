@@ -17,7 +17,7 @@ import pytest
 
 from rivven.cluster.metadata.commands import CreateTopic
 from rivven.cluster.metadata.controller import MetadataMachine
-from rivven.cluster.metadata.effective_broker_configs import BrokerValues
+from rivven.cluster.metadata.effective_broker_configs import EffectiveBrokerConfigs
 from rivven.config.broker_settings import broker_defaults
 from rivven.core.tasks import Tasks
 from rivven.log.committer import Committer
@@ -44,7 +44,7 @@ class Violation(AssertionError):
 
 
 def metadata_machine() -> MetadataMachine:
-    return MetadataMachine(BrokerValues(1, SETTINGS))
+    return MetadataMachine(EffectiveBrokerConfigs(1, SETTINGS))
 
 
 class Host:

@@ -18,7 +18,7 @@ from msgspec.structs import replace
 from rivven.app.metadata import follow_metadata
 from rivven.cluster.metadata.commands import CreateTopic
 from rivven.cluster.metadata.controller import MetadataMachine
-from rivven.cluster.metadata.effective_broker_configs import BrokerValues
+from rivven.cluster.metadata.effective_broker_configs import EffectiveBrokerConfigs
 from rivven.cluster.metadata.nodes import EnrolNode
 from rivven.cluster.metadata.partition_state import NO_LEADER
 from rivven.cluster.metadata.placement import FenceNode, RegisterNode
@@ -92,7 +92,7 @@ class Keys(StaticSegmentKeys):
 
 
 class Process:
-    """One start of a node. It is its own `Membership`, `Links` and `MetadataRunner`."""
+    """One start of a node. It is its own `Membership`, `PeerCalls` and `MetadataRunner`."""
 
     clustered = True
 
@@ -101,7 +101,7 @@ class Process:
         self.files, self.keys = world.disks[node_id], world.keys[node_id]
         self.clock = clock = world.clocks.start(node_id)
         self.threads, self.tasks, self.metrics = Threads(world.random), Tasks(), Metrics()
-        self.committed = MetadataMachine(BrokerValues(node_id, SETTINGS))
+        self.committed = MetadataMachine(EffectiveBrokerConfigs(node_id, SETTINGS))
         self.on_commit, self.on_registered = [], []
         self.applied_index = self.epoch = 0
         self.handlers, self.requests, self.power_left = {}, [], None
@@ -232,7 +232,7 @@ class World:
     def __init__(self, seed=0, size=3):
         self.random = random.Random(seed)
         self.loop = VirtualLoop(lambda: sum(process.step() for process in list(self.up.values())))
-        self.machine = MetadataMachine(BrokerValues(0, SETTINGS))
+        self.machine = MetadataMachine(EffectiveBrokerConfigs(0, SETTINGS))
         self.image = self.machine.image
         self.ids = range(1, size + 1)
         self.clocks = NodeClocks(self, self.ids, seed)

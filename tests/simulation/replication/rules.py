@@ -24,7 +24,7 @@ from uuid import UUID
 from msgspec.structs import replace
 
 from rivven.cluster.metadata import placement as p
-from rivven.cluster.metadata.effective_broker_configs import BrokerValues
+from rivven.cluster.metadata.effective_broker_configs import EffectiveBrokerConfigs
 from rivven.cluster.metadata.image import MetadataImage
 from rivven.cluster.metadata.nodes import Node, NodeChanged, Nodes
 from rivven.cluster.metadata.partition_state import NO_LEADER, LogEnd, PartitionRow, pack_rows, unpack_rows
@@ -37,7 +37,7 @@ from rivven.log.compaction.swap import new_tombstones_end
 from rivven.log.epochs import LeaderEpochs
 
 PARTITION = UUID(int=1), 0
-BROKER = BrokerValues(0, {})
+BROKER = EffectiveBrokerConfigs(0, {})
 STEPS = 220
 KINDS = (  # nodes, replicas, min.insync.replicas, unclean elections, relaxed flushing
     (3, 3, 2, False, False),

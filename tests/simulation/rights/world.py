@@ -11,7 +11,7 @@ from rivven.audit.events import AuditEvent, timestamp
 from rivven.cluster.metadata.commands import AlterScram, CreateAcls, RemoveAcls, ScramDeletion, StoreScram
 from rivven.cluster.metadata.controller import MetadataMachine
 from rivven.cluster.metadata.data_rules import RulesRevision
-from rivven.cluster.metadata.effective_broker_configs import BrokerValues
+from rivven.cluster.metadata.effective_broker_configs import EffectiveBrokerConfigs
 from rivven.cluster.metadata.group_configs import (
     DEAD_LETTER_COPY,
     DEAD_LETTER_TOPIC,
@@ -81,7 +81,7 @@ class RightsWorld:
     def __init__(self, plan: Plan) -> None:
         self.plan = plan
         self.tenant = "" if plan.namespaces == ("",) else "t"
-        self.machine = MetadataMachine(BrokerValues(1, broker_defaults()))
+        self.machine = MetadataMachine(EffectiveBrokerConfigs(1, broker_defaults()))
         self.image = self.machine.image
         if self.tenant:
             self._submit(CreateTenant(Tenant(self.tenant)))

@@ -9,7 +9,7 @@ from msgspec.structs import replace
 
 from rivven.app.metadata import follow_metadata
 from rivven.cluster.metadata.commands import CreateTopic
-from rivven.cluster.metadata.effective_broker_configs import BrokerValues
+from rivven.cluster.metadata.effective_broker_configs import EffectiveBrokerConfigs
 from rivven.cluster.metadata.placement import ElectLeaders, Reassign
 from rivven.config.broker_settings import HAS_BUCKET
 from tests.simulation.replication.nodes import SETTINGS, Process
@@ -34,7 +34,7 @@ class SingleWorld(TieredWorld):
 
     def __init__(self, seed, *, backup):
         super().__init__(seed, 1, backup=backup)
-        self.image.broker = BrokerValues(1, SETTINGS | {HAS_BUCKET: True})
+        self.image.broker = EffectiveBrokerConfigs(1, SETTINGS | {HAS_BUCKET: True})
 
     def enrol(self, node):
         pass

@@ -9,7 +9,7 @@ from uuid import UUID
 import pytest
 
 from rivven.api.api_table import UNAUDITED, Row, Table
-from rivven.api.audit_events import CREATE_ACLS, CREATE_TOPICS, DELETE_RECORDS, DELETE_TOPICS, Audited
+from rivven.api.audit_events import CREATE_ACLS, CREATE_TOPICS, DELETE_RECORDS, DELETE_TOPICS, AuditSpec
 from rivven.api.authorization_gate import Gate
 from rivven.api.dispatch import Dispatch, KafkaRequest
 from rivven.api.permissions import Reach, Split
@@ -30,7 +30,7 @@ _Topic = m.CreateTopicsRequest.CreatableTopic
 _Created = m.CreateTopicsResponse.CreatableTopicResult
 
 
-def row(handler: Any, audited: Audited | None = CREATE_TOPICS) -> Row:
+def row(handler: Any, audited: AuditSpec | None = CREATE_TOPICS) -> Row:
     def deny(response: Any, item: Any, _version: int, code: ErrorCode) -> None:
         response.topics.append(_Created(name=item.name, error_code=code))
 

@@ -6,14 +6,14 @@ from pathlib import Path
 
 import pytest
 
-from rivven.core.reloadable_file import FollowedFile, error_reason
+from rivven.core.reloadable_file import ReloadableFile, error_reason
 from rivven.http.metrics_exposition import Exposition
 from rivven.telemetry import Metrics
 
 
 def test_truncated_watched_config_file_is_refused_and_shown_in_a_metric(tmp_path: Path) -> None:
     path, metrics = tmp_path / "names", Metrics()
-    file = FollowedFile("auth.names", path, 20, "`# none`", metrics)
+    file = ReloadableFile("auth.names", path, 20, "`# none`", metrics)
     path.write_bytes(b"ann\nbobby\n")
     file.taken(file.read())
     shown = Exposition(metrics)
@@ -28,5 +28,5 @@ def test_truncated_watched_config_file_is_refused_and_shown_in_a_metric(tmp_path
 
 def test_unreadable_watched_config_file_is_reported_with_a_short_reason(tmp_path: Path) -> None:
     with pytest.raises(OSError, match="directory") as caught:
-        FollowedFile("auth.names", tmp_path, 20, "", Metrics()).read()
+        ReloadableFile("auth.names", tmp_path, 20, "", Metrics()).read()
     assert error_reason(caught.value) == "Is a directory"

@@ -19,7 +19,7 @@ from rivven.errors import (
 )
 from rivven.http.relay import debts, fetch, leaders
 from rivven.http.relay.debts import Debts, InDebt
-from rivven.http.relay.in_process_client import OLD_LEADER_WAIT_MS, Kafka, OnBehalf
+from rivven.http.relay.in_process_client import OLD_LEADER_WAIT_MS, InProcessClient, OnBehalf
 from rivven.http.relay.produce import Produced, produce
 from rivven.http.relay.relayed_requests import DataCall, EndWait, FindDebt, RelayedRequests
 from rivven.protocol import codec
@@ -42,7 +42,7 @@ class Cluster(Questions):
         self.image = SimpleNamespace(
             topics={"orders": self.topic}, topics_by_id={self.topic.topic_id: self.topic}
         )
-        self.kafka = Kafka(self, SimpleNamespace(image=self.image))
+        self.kafka = InProcessClient(self, SimpleNamespace(image=self.image))
         self.answer, self.old = answer, old
         self.debts, self.requests, self.tickets, self.ended = {}, [], {}, asyncio.Queue()
 

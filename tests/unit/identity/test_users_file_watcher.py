@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from rivven.core.reloadable_file import FollowedFile
+from rivven.core.reloadable_file import ReloadableFile
 from rivven.core.start_failures import ExitCode, StartFailed
 from rivven.identity.user_files import UsersFileError
 from rivven.identity.users import FileUser, Users
@@ -24,7 +24,7 @@ def refused(metrics: Metrics) -> float:
 
 
 def read(path: Path) -> tuple[bytes, dict[str, FileUser], str | None]:
-    return read_users_file(FollowedFile("auth.users_file", path, FILE_BYTES_MAX, "`users: {}`", Metrics()))
+    return read_users_file(ReloadableFile("auth.users_file", path, FILE_BYTES_MAX, "`users: {}`", Metrics()))
 
 
 @pytest.fixture

@@ -13,7 +13,7 @@ from rivven.keys.bootstrap import MetadataKey
 from rivven.keys.key_store import open_key_store
 from rivven.keys.loaded_topic_keys import RETRY_SECONDS_MAX
 from rivven.keys.topic_keys import KeySettings, TopicKeys
-from rivven.log.encryption.sealed_topic_scan import Traces
+from rivven.log.encryption.sealed_topic_scan import SealedTopicScan
 from rivven.log.encryption.sealing import (
     SegmentHeader,
     frame_intact,
@@ -113,8 +113,10 @@ class World:
             pause=self.pause,
         )
 
-    def _traces(self, asked: Collection[UUID]) -> Traces:
-        return Traces((self.on_disk | self.sealed_on_disk) & set(asked), self.sealed_on_disk & set(asked))
+    def _traces(self, asked: Collection[UUID]) -> SealedTopicScan:
+        return SealedTopicScan(
+            (self.on_disk | self.sealed_on_disk) & set(asked), self.sealed_on_disk & set(asked)
+        )
 
     def down(self, call: str, context: Mapping[str, str]) -> KeyProviderError | None:
         return ProviderUnavailable("the provider is out of reach")

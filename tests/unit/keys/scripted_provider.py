@@ -7,7 +7,7 @@ from collections import Counter
 from collections.abc import Callable, Mapping
 
 from rivven.keys.keyring_file import KeyringFile
-from rivven.keys.metered_provider import ObservedProvider
+from rivven.keys.metered_provider import MeteredProvider
 from rivven.testing.files import CrashFiles
 from rivven_keys.provider import Destruction, KekInfo, KekState, KeyProviderError, WrappedKey
 
@@ -32,7 +32,7 @@ class ScriptedProvider:
     name = "file"
     location = "the keyring of a test"
     previous = None
-    opens = ObservedProvider.opens
+    opens = MeteredProvider.opens
 
     def present(self):
         return self

@@ -2,7 +2,7 @@
 
 import pytest
 
-from rivven.keys.metered_provider import ObservedProvider
+from rivven.keys.metered_provider import MeteredProvider
 from rivven_keys.provider import KeyGone, WrappedKey
 
 
@@ -36,7 +36,7 @@ class AnyNames:
     ],
 )
 def test_id_is_put_in_unless_a_single_node_has_a_key_of_the_literal_name(keys, runs_alone, used):
-    provider = ObservedProvider(AnyNames(keys))
+    provider = MeteredProvider(AnyNames(keys))
     provider.use_for(3, runs_alone=runs_alone)
     assert provider.current_id("shop-{node}") == used
     assert provider.wrap("shop-{node}", b"a key", {}).key_id == used

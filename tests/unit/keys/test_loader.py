@@ -12,7 +12,7 @@ import pytest
 from rivven.config.storage import EncryptionConfig
 from rivven.core.plugin_lookup import Extensions, UnknownExtension
 from rivven.keys.loader import PROVIDERS, load_provider
-from rivven.keys.metered_provider import OPERATIONS, OUTCOMES, ObservedProvider
+from rivven.keys.metered_provider import OPERATIONS, OUTCOMES, MeteredProvider
 from rivven_keys.provider import (
     KeyGone,
     KeyMismatch,
@@ -52,7 +52,7 @@ def broken(config: EncryptionConfig) -> object:
     raise RuntimeError(f"bad token {TOKEN}")
 
 
-def half() -> ObservedProvider:
+def half() -> MeteredProvider:
     return load_provider(
         EncryptionConfig(key_source="half"),
         Path("data"),
@@ -110,7 +110,7 @@ def test_key_provider_without_lifecycle_support_refuses_such_calls_by_name() -> 
 
 def test_key_provider_calls_are_counted_by_outcome() -> None:
     scripted = ScriptedProvider()
-    provider = ObservedProvider(scripted)
+    provider = MeteredProvider(scripted)
     wrapped = provider.wrap("", b"plain", {})
     kinds: dict[str, Callable[[], KeyProviderError]] = {
         "unavailable": lambda: ProviderUnavailable("x"),

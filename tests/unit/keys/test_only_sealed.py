@@ -16,7 +16,7 @@ from rivven.errors import StorageFailed
 from rivven.keys.key_store import StoredTopic, open_key_store
 from rivven.keys.loaded_topic_keys import CALLS_MAX
 from rivven.keys.topic_keys import TopicKeys
-from rivven.log.encryption.sealed_topic_scan import Traces
+from rivven.log.encryption.sealed_topic_scan import SealedTopicScan
 from rivven.log.encryption.sealing import KeyUnavailable
 from rivven.testing.files import Fault, PowerCut
 from rivven_keys.provider import KeyProviderError
@@ -98,9 +98,9 @@ async def test_no_plaintext_segment_starts_while_the_disk_is_scanned_to_mark_a_t
     allowed: list[bool] = []
     async with world.broker() as keys:
 
-        def looking(asked: Collection[UUID]) -> Traces:
+        def looking(asked: Collection[UUID]) -> SealedTopicScan:
             allowed.append(keys.may_begin_plain(TOPIC))
-            return Traces()
+            return SealedTopicScan()
 
         def wrapping(_call: str, _context: Mapping[str, str]) -> KeyProviderError | None:
             allowed.append(keys.may_begin_plain(TOPIC))
@@ -120,7 +120,7 @@ async def test_topic_may_still_write_unencrypted_segments_if_the_scan_of_its_fil
 ) -> None:
     async with world.broker() as keys:
 
-        def broken(_asked: Collection[UUID]) -> Traces:
+        def broken(_asked: Collection[UUID]) -> SealedTopicScan:
             raise OSError(5, "Input/output error", "/data/partitions")
 
         keys._held._traces_of = broken

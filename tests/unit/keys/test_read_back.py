@@ -4,7 +4,7 @@ import logging
 
 import pytest
 
-from rivven.keys.metered_provider import ObservedProvider
+from rivven.keys.metered_provider import MeteredProvider
 from rivven_client.payloads import Payloads
 from rivven_keys.provider import (
     BLOB_BYTES_MAX,
@@ -16,7 +16,7 @@ from tests.unit.keys.scripted_provider import ScriptedProvider
 
 
 def by_the_broker(provider):
-    ObservedProvider(provider).wrap("", bytes(32), {})
+    MeteredProvider(provider).wrap("", bytes(32), {})
 
 
 def by_a_producer(provider):

@@ -15,7 +15,7 @@ from rivven.config.topic_settings import TopicConfig
 from rivven.errors import OffsetOutOfRange, StorageFailed
 from rivven.log.batch_search import SPAN_BYTES_PER_BATCH
 from rivven.log.retention import delete_records_before
-from rivven.log.tail_cache import ENTRY_BYTES, SEALED_SWEEPS, SWEEP_SECONDS, HotMemory, HotTail
+from rivven.log.tail_cache import ENTRY_BYTES, SEALED_SWEEPS, SWEEP_SECONDS, HotMemory, TailCache
 from rivven.records.batch import patch_offset_and_epoch
 from rivven.testing.files import Fault
 from rivven.testing.segment_keys import StaticSegmentKeys
@@ -35,7 +35,7 @@ def batch_at(offset, size=10):
 
 
 def tail_of(memory=None, topic="t"):
-    tail = HotTail(memory or HotMemory(1 << 24, StepThreads()), topic)
+    tail = TailCache(memory or HotMemory(1 << 24, StepThreads()), topic)
     tail.wanted = True
     return tail
 

@@ -12,7 +12,7 @@ from typing import cast
 from rivven.audit.events import AuditEvent
 from rivven.audit.trail import AuditTrail
 from rivven.clock import SystemClock
-from rivven.cluster.peer_interfaces import Buffers, Call, Links, Peer
+from rivven.cluster.peer_interfaces import Buffers, Call, Peer, PeerCalls
 from rivven.config.load import load
 from rivven.config.value_types import parse_address
 from rivven.core.agreed_clock import AgreedClock
@@ -74,7 +74,7 @@ class Node(SystemClock):
         self.configure(secret)
         self.clock = AgreedClock(self, clustered=True)
         self.network = PeerNetwork(load(self.path, {}), self.path, self.clock)
-        self.links: Links = self.network
+        self.links: PeerCalls = self.network
         for call in set(Call) - {Call.QUORUM}:
             self.links.serve(call, self._echo)
 

@@ -17,7 +17,7 @@ from rivven.log.retention import delete_records_before
 from rivven.log.segment import segment_path
 from rivven.records.batch import parse_header
 from rivven.remote.bucket import Altered, BucketError, Conflict, Missing, NoVerdict
-from rivven.remote.manifest_reader import Archive
+from rivven.remote.manifest_reader import ManifestReader
 from rivven.remote.manifest_writer import Fenced
 from rivven.remote.probe import BucketProbe
 from rivven.remote.remote_log import LogDiverged, RemoteLog
@@ -188,7 +188,7 @@ def test_bucket_alert_clears_after_a_while_if_the_failed_operation_does_not_recu
 def test_restore_from_the_bucket_fences_the_old_cluster_whatever_its_epoch(t):
     old = t.lead(epoch=9)
     restored = t.new_store(generation=1)
-    t.run(Archive(restored, TOPIC, 0, t.keys).raise_generation(1))
+    t.run(ManifestReader(restored, TOPIC, 0, t.keys).raise_generation(1))
     with pytest.raises(Fenced):
         t.run(old.rewrite_head())
     assert t.reasons() == {"foreign_prefix"} and t.lead(store=restored).head.generation == 1

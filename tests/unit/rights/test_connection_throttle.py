@@ -3,14 +3,14 @@
 import pytest
 
 from rivven.rights.allowed_networks import AllowedNetworks
-from rivven.rights.connection_throttle import Arrivals, CreationRate
+from rivven.rights.connection_throttle import ConnectionThrottle, CreationRate
 from rivven.rights.quotas import CONNECTIONS, Quotas, RequestRates
 
 
-def arrivals(*, networks: AllowedNetworks | None = None, rate: int = 1000) -> Arrivals:
+def arrivals(*, networks: AllowedNetworks | None = None, rate: int = 1000) -> ConnectionThrottle:
     table = {(("ip", "10.0.0.1"),): {CONNECTIONS: 1.0}}
     quotas = Quotas(lambda: (1, table), RequestRates())
-    return Arrivals(networks or AllowedNetworks([]), quotas, CreationRate(rate))
+    return ConnectionThrottle(networks or AllowedNetworks([]), quotas, CreationRate(rate))
 
 
 def test_only_allowed_networks_may_connect_and_the_refusal_names_the_settings() -> None:

@@ -6,7 +6,7 @@ from rivven.api.deleted_topic_readers import EVERYBODY, ReadersNote
 from rivven.cluster.metadata.acls import HOST_RANGES_LEVEL
 from rivven.cluster.metadata.commands import CreateAcls
 from rivven.cluster.metadata.controller import MetadataMachine
-from rivven.cluster.metadata.effective_broker_configs import BrokerValues
+from rivven.cluster.metadata.effective_broker_configs import EffectiveBrokerConfigs
 from rivven.cluster.metadata.nodes import Node
 from rivven.errors import ErrorCode
 from rivven.rights.acl_index import AclIndex
@@ -40,7 +40,7 @@ def test_range_covers_exactly_its_addresses(host, inside, outside):
 
 
 def test_range_is_refused_while_a_node_could_ignore_it():
-    machine = MetadataMachine(BrokerValues(1, {}))
+    machine = MetadataMachine(EffectiveBrokerConfigs(1, {}))
     nodes = machine.image.nodes
     nodes.by_id[1] = Node(node_id=1, member=1, fingerprint="f", address="")
     nodes.level = HOST_RANGES_LEVEL - 1

@@ -14,7 +14,7 @@ import pytest
 from rivven.protocol import messages as m
 from rivven.protocol.api import ApiKey
 from rivven.server.connection import ClientConnection, ConnectionState
-from rivven.server.login_queue import STEPS_PER_TURN, LoginLine
+from rivven.server.login_queue import STEPS_PER_TURN, LoginQueue
 from rivven.server.transport import TlsTransport
 from tests.unit.server.tls_links import Server
 from tests.unit.server.world import Wired, framed
@@ -26,7 +26,7 @@ from tests.unit.waiting import until
 async def test_simultaneous_tls_handshakes_take_turns_and_a_closed_one_blocks_no_other(
     tmp_path: Path, monkeypatch: Any
 ) -> None:
-    server, line = Server(tmp_path), LoginLine()
+    server, line = Server(tmp_path), LoginQueue()
     trust, wires = server.client_context(), []
     for _ in range(3 * STEPS_PER_TURN):
         ours, theirs = socket.socketpair()
@@ -52,7 +52,7 @@ async def test_simultaneous_tls_handshakes_take_turns_and_a_closed_one_blocks_no
 
 
 async def test_simultaneous_requests_before_the_login_take_turns_and_are_all_read(monkeypatch: Any) -> None:
-    line, reads = LoginLine(), counting(monkeypatch, ClientConnection, "_receive")
+    line, reads = LoginQueue(), counting(monkeypatch, ClientConnection, "_receive")
     wires = [Wired(known=False, logins=line) for _ in range(3 * STEPS_PER_TURN)]
     for each in wires:
         each.peer.send(framed(ApiKey.API_VERSIONS, 0, m.ApiVersionsRequest(), 7))

@@ -3,12 +3,12 @@
 import asyncio
 
 from rivven.audit.request_context import CURRENT
-from rivven.server.response_batching import FirstAnswer
+from rivven.server.response_batching import ResponseBatcher
 from tests.unit.waiting import until
 
 
 async def test_failed_send_does_not_block_the_other_responses_of_the_loop_turn() -> None:
-    loop, first, sent, errors = asyncio.get_running_loop(), FirstAnswer(), [], []
+    loop, first, sent, errors = asyncio.get_running_loop(), ResponseBatcher(), [], []
     loop.set_exception_handler(lambda _loop, facts: errors.append(type(facts["exception"])))
     for send in (lambda: sent.append(1), lambda: 1 / 0, lambda: sent.append(2)):
         first.later(loop, send)
@@ -18,7 +18,7 @@ async def test_failed_send_does_not_block_the_other_responses_of_the_loop_turn()
 
 
 async def test_batched_response_sends_do_not_inherit_the_context_of_the_first_request() -> None:
-    first, seen = FirstAnswer(), []
+    first, seen = ResponseBatcher(), []
     token = CURRENT.set(object())
     first.later(asyncio.get_running_loop(), lambda: seen.append(CURRENT.get()))
     CURRENT.reset(token)

@@ -29,8 +29,8 @@ from rivven.protocol.codec import (
 )
 from rivven.protocol.connection import ProtocolCore
 from rivven.server.connection import ClientConnection, ConnectionState
-from rivven.server.login_queue import LoginLine
-from rivven.server.response_batching import FirstAnswer
+from rivven.server.login_queue import LoginQueue
+from rivven.server.response_batching import ResponseBatcher
 from rivven.server.transport import PlainTransport, Transport
 from rivven.testing.authorizers import AllowAll
 from tests.unit.rights.chains import new_chain
@@ -67,7 +67,7 @@ class Wired:
         in_flight: int = 64,
         dispatch: Dispatch | None = None,
         ends: tuple[Transport, socket.socket] | None = None,
-        logins: LoginLine | None = None,
+        logins: LoginQueue | None = None,
         observer: Any = None,
         clock: Clock | None = None,
         requests: MemoryBudget | None = None,
@@ -85,7 +85,7 @@ class Wired:
         self.unauthenticated = MemoryBudget(1 << 20)
         self.closed: list[ClientConnection] = []
         self.tasks = Tasks()
-        self.first_answer = FirstAnswer()
+        self.first_answer = ResponseBatcher()
         self._arrived = asyncio.Event()
         rows = [
             Row(m.ProduceRequest, Reach.DATA, PRODUCE_RULES, start=lambda *call: self.produce(*call)),

@@ -15,7 +15,7 @@ from rivven.audit.topic_sink import lines_to_batches
 from rivven.clock import Clock
 from rivven.cluster.metadata.service import MetadataService
 from rivven.cluster.partition import Partition
-from rivven.cluster.peer_interfaces import Buffers, Call, Links, Peer, decoded
+from rivven.cluster.peer_interfaces import Buffers, Call, Peer, PeerCalls, decoded
 from rivven.cluster.replicas import Replicas
 from rivven.config.audit import AUDIT_TOPIC
 from rivven.errors import ErrorCode, NotLeaderOrFollower, RivvenError, UnknownTopicOrPartition
@@ -67,7 +67,7 @@ class TenantAuditTopics:
     """Access to tenants' audit topics, by stored topic name. Every method raises RivvenError."""
 
     def __init__(
-        self, metadata: MetadataService, replicas: Replicas, links: Links | None, clock: Clock
+        self, metadata: MetadataService, replicas: Replicas, links: PeerCalls | None, clock: Clock
     ) -> None:
         self._metadata = metadata
         self._replicas = replicas

@@ -27,7 +27,7 @@ from rivven.remote import sealing
 from rivven.remote.bucket import Altered, Bucket, Missing
 from rivven.remote.faults import BucketFaults
 from rivven.remote.manifest import HEAD_NAME, ManifestEntry, Piece, entries_ending_after, topic_folder
-from rivven.remote.manifest_reader import Archive
+from rivven.remote.manifest_reader import ManifestReader
 from rivven.remote.store import FENCE_KEY, OWNER_KEY, read_owner
 
 PARTITIONS_AT_ONCE: Final = 16
@@ -220,7 +220,7 @@ class BucketCheck:
         names = await self._list_folder(folder) - {f"{folder}{index}/" for index in range(topic.partitions)}
         await self._report_unknown_names(names, topic.name, "it belongs to no partition of the topic")
 
-    async def load_manifest(self, archive: Archive, topic: str) -> dict[str, int] | None:
+    async def load_manifest(self, archive: ManifestReader, topic: str) -> dict[str, int] | None:
         """Loads a partition's manifest. Returns its folder's object sizes, or None without a valid one."""
         key = archive.folder + HEAD_NAME
         with self._errors_as_findings(key, topic):
@@ -236,7 +236,7 @@ class BucketCheck:
 
     async def verify_pieces(
         self,
-        archive: Archive,
+        archive: ManifestReader,
         topic: str,
         sizes: dict[str, int],
         check: Callable[[Piece], Awaitable[object]],

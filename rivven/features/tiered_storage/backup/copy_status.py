@@ -16,7 +16,7 @@ from rivven.features.tiered_storage.backup.upload_history import read_histories
 from rivven.remote import sealing
 from rivven.remote.bucket import Bucket, Missing
 from rivven.remote.manifest import ManifestHead, Piece
-from rivven.remote.manifest_reader import Archive
+from rivven.remote.manifest_reader import ManifestReader
 from rivven.remote.store import RemoteStore
 from rivven.types import PartitionById
 
@@ -38,7 +38,7 @@ async def read_copy_status(bucket: Bucket, clock: Clock) -> dict[str, Any]:
 
     async def check_partition(partition: PartitionById) -> None:
         era = max(each.era for each in histories.of(partition))
-        archive = Archive(store, *partition, _AnySignature(), era)
+        archive = ManifestReader(store, *partition, _AnySignature(), era)
         if partition not in existing and not await bucket.holds(archive.folder):
             return  # Its topic may have been deleted while the nodes that list it were down.
         sizes = await check.load_manifest(archive, "") or {}

@@ -21,7 +21,7 @@ from rivven.features.tiered_storage.backup.restore_preparation import Restoratio
 from rivven.log.directory import PARTITIONS_NAME
 from rivven.log.files import OsFiles
 from rivven.log.wal import FILE_BYTES, FREE_FACTOR
-from rivven.remote.manifest_reader import Archive
+from rivven.remote.manifest_reader import ManifestReader
 
 FILLED_SHARE: Final = 0.9
 """The part of the spare room that downloads may take. The rest is for indexes and new records."""
@@ -87,20 +87,20 @@ class DownloadPlan:
         elif not self._restoration.config_of(topic).remote_storage_enable:
             self.left[topic.name] += archive.size_bytes
 
-    def is_required(self, topic: Topic, archive: Archive) -> bool:
+    def is_required(self, topic: Topic, archive: ManifestReader) -> bool:
         if topic.internal and topic.name != TRAIL_TOPIC:
             return True
         restoration = self._restoration
         return restoration.config_of(topic).compacted or restoration.is_in_former_folder(topic, archive)
 
-    def includes(self, topic: Topic, archive: Archive) -> bool:
+    def includes(self, topic: Topic, archive: ManifestReader) -> bool:
         if self.is_required(topic, archive):
             return True
         if archive.start == archive.end or topic.name in self._skipped:
             return False
         return not self._restoration.config_of(topic).remote_storage_enable
 
-    def give_up(self, topic: Topic, archive: Archive, why: str) -> None:
+    def give_up(self, topic: Topic, archive: ManifestReader, why: str) -> None:
         self.left[topic.name] += archive.size_bytes
         self.altered.append(f"topic {topic.name}: {why}")
 

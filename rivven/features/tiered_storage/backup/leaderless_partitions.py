@@ -21,7 +21,7 @@ from rivven.cluster.replicas import Replicas
 from rivven.cluster.tiering.remote_log_view import RemotePart
 from rivven.errors import RivvenError
 from rivven.features.tiered_storage.service import Tiering
-from rivven.remote.manifest_reader import Archive
+from rivven.remote.manifest_reader import ManifestReader
 from rivven.remote.manifest_writer import Fenced
 from rivven.remote.sealing import PieceKeys
 from rivven.remote.store import RemoteStore
@@ -79,7 +79,7 @@ def _known_end(part: RemotePart) -> int:
     return max(part.start, part.end, part.end_at_stop or 0)
 
 
-class _FollowersManifest(Archive):
+class _FollowersManifest(ManifestReader):
     """A partition's manifest, as a replica reads it that does not lead."""
 
     def __init__(

@@ -26,7 +26,7 @@ from rivven.records.batch import (
 from rivven.records.control import Marker, build_marker
 from rivven.records.record import Record
 from rivven.remote.manifest import Piece
-from rivven.remote.manifest_reader import Archive
+from rivven.remote.manifest_reader import ManifestReader
 from rivven.remote.piece import ENDED
 
 
@@ -36,7 +36,7 @@ class SplitTransactions:
     Without its marker, a transaction would stay open for ever in any log with its batches, such as a mirror.
     """
 
-    def __init__(self, archive: Archive) -> None:
+    def __init__(self, archive: ManifestReader) -> None:
         self._archive = archive
         self._end = 0
         self._epochs: dict[int, int] = {}
@@ -77,7 +77,7 @@ def _empty_batch(offset: int, now_ms: int) -> bytearray:
     return assemble_batch(model._replace(record_count=0), b"")
 
 
-async def gap_filler_batch(archive: Archive) -> list[bytearray]:
+async def gap_filler_batch(archive: ManifestReader) -> list[bytearray]:
     """Returns an empty batch to append if an erasure has removed the last uploaded batch. Without it,
     consumers would never reach the end offset.
     """
@@ -91,7 +91,7 @@ async def gap_filler_batch(archive: Archive) -> list[bytearray]:
 async def start_log_at_remote_end(
     directory: LogDirectory,
     log: PartitionLog,
-    archive: Archive,
+    archive: ManifestReader,
     era: int,
     epoch: int,
     appended: list[bytearray],
@@ -112,7 +112,7 @@ async def start_empty_log(
         await _append_new(log, appended, epoch, now_ms)
 
 
-def batches_of(archive: Archive, piece: Piece, data: memoryview) -> Iterator[bytearray]:
+def batches_of(archive: ManifestReader, piece: Piece, data: memoryview) -> Iterator[bytearray]:
     """Yields the batches of a downloaded piece, decrypted."""
     if (sealed := piece.sealed) is None:
         for position, header in iterate_batches(data):
@@ -132,7 +132,7 @@ class Download:
         self,
         directory: LogDirectory,
         log: PartitionLog,
-        archive: Archive,
+        archive: ManifestReader,
         start: int,
         on_piece: Callable[[int], None],
     ) -> None:

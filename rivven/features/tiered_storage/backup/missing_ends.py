@@ -13,7 +13,7 @@ from itertools import takewhile
 from msgspec.structs import replace
 
 from rivven.remote.manifest import ManifestEntry, ManifestHead, entries_ending_after
-from rivven.remote.manifest_reader import Archive
+from rivven.remote.manifest_reader import ManifestReader
 
 
 def without_expired_start(
@@ -40,7 +40,7 @@ def without_expired_start(
     )
 
 
-async def without_missing_end(archive: Archive, stored: Container[str]) -> ManifestHead:
+async def without_missing_end(archive: ManifestReader, stored: Container[str]) -> ManifestHead:
     """Returns a head that ends with the last piece whose key is `stored`. Raises BucketError."""
     head = archive.head
     pages, pieces = list(head.pages), list(head.pieces)

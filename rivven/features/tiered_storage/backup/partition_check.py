@@ -39,7 +39,7 @@ from rivven.features.tiered_storage.service import LedPart
 from rivven.log.compaction.swap import load_first_dirty_offset
 from rivven.remote.bucket import Altered, Missing
 from rivven.remote.manifest import HEAD_NAME, ManifestEntry, Piece
-from rivven.remote.manifest_reader import Archive
+from rivven.remote.manifest_reader import ManifestReader
 from rivven.remote.manifest_writer import Fenced
 from rivven.remote.store import RemoteStore
 from rivven.workers.threads import run_on_worker
@@ -76,7 +76,7 @@ class _PieceReader:
 
     def __init__(
         self,
-        archive: Archive,
+        archive: ManifestReader,
         sizes: Collection[str],
         turn: int,
         suspects: Collection[str],
@@ -150,7 +150,7 @@ class PartitionCheck:
         state = self._metadata.image.remote_keys.get(partition.topic_id)
         keys = HeldKeys(self._key_of, partition.topic_id, partition.index, state)
         uncached = RemoteStore(store.bucket, Unreported(), store.clock)
-        archive = Archive(uncached, partition.topic_id, partition.index, keys, led.part.era)
+        archive = ManifestReader(uncached, partition.topic_id, partition.index, keys, led.part.era)
         check = BucketCheck(store.bucket, Contents({}, {}, {}, {}))
         if taken:
             archive.head = remote.head  # So an earlier version of the head counts as altered.
@@ -178,7 +178,7 @@ class PartitionCheck:
             self._keep_segments(loss)
         return loss
 
-    def _first_in_turn(self, archive: Archive) -> int:
+    def _first_in_turn(self, archive: ManifestReader) -> int:
         """A leadership begins at a random offset, so that frequent restarts leave no piece unread."""
         if self._turn is not None:
             return self._turn

@@ -19,7 +19,7 @@ from rivven.app.metadata import configured_location
 from rivven.app.offline.password_reset import with_audit_file
 from rivven.audit.events import Fact, timestamp
 from rivven.clock import SystemClock
-from rivven.cluster.metadata.effective_broker_configs import BrokerValues
+from rivven.cluster.metadata.effective_broker_configs import EffectiveBrokerConfigs
 from rivven.cluster.metadata.regions import location_violation
 from rivven.cluster.tiering.remote_log_view import uploads_records
 from rivven.config.models import Config
@@ -306,7 +306,7 @@ async def _check_backup(
     if unknown := sorted(set(without) - ids.keys()):
         raise StartFailed(f"the backup has no topic {unknown[0]}", "check --without", ExitCode.CONFIG)
     left_out = backup.shredded() | {ids[name] for name in without}
-    defaults = BrokerValues(config.node.id, config.broker).topic_defaults(image.broker_configs)
+    defaults = EffectiveBrokerConfigs(config.node.id, config.broker).topic_defaults(image.broker_configs)
     restoration = Restoration(
         store, backup, defaults, left_out, accept_missing_end=options.accept_missing_end
     )

@@ -42,7 +42,7 @@ from rivven.groups.topic_renames import owner_of
 from rivven.keys.topic_keyring import TopicKey
 from rivven.remote.bucket import Altered, Bucket, Conflict
 from rivven.remote.manifest import ManifestHead, Piece, topic_folder
-from rivven.remote.manifest_reader import Archive
+from rivven.remote.manifest_reader import ManifestReader
 from rivven.remote.store import OWNER_BYTES_MAX, OWNER_KEY, OwnerMark, RemoteStore
 
 GRACE_MS: Final = 5_000
@@ -88,7 +88,7 @@ class Restoration:
         self._accept_missing_end = accept_missing_end
         self.missing_ends: list[MissingEnd] = []
         """Unless they are accepted, their objects are among the findings too."""
-        self._shortened: dict[Archive, ManifestHead] = {}
+        self._shortened: dict[ManifestReader, ManifestHead] = {}
         self.histories = Histories([], has_all_nodes=False)
         self._store = store
         self.backup = backup
@@ -98,11 +98,11 @@ class Restoration:
         self.left_out = left_out
         self.check = BucketCheck(store.bucket, backup.contents)
         self.keys: dict[UUID, list[TopicKey]] = {}
-        self._archives: dict[tuple[UUID, int], list[Archive]] = {}
+        self._archives: dict[tuple[UUID, int], list[ManifestReader]] = {}
         """By partition: its manifest in the current bucket folder, and the manifests in former folders that
         end later.
         """
-        self._split: dict[Archive, SplitTransactions] = {}
+        self._split: dict[ManifestReader, SplitTransactions] = {}
         self.locked: dict[str, str] = {}
         """By topic name: a description of the KEKs that are missing to decrypt it."""
         self.saved_keks: list[SavedKek] = []
@@ -116,7 +116,7 @@ class Restoration:
     def era(self, topic: Topic) -> int:
         return self.image.of(RemoteFolders).era(topic.topic_id)
 
-    def archive_of(self, topic_id: UUID, index: int) -> Archive | None:
+    def archive_of(self, topic_id: UUID, index: int) -> ManifestReader | None:
         """Returns the partition's manifest with the highest end offset among its bucket folders, or None. The
         result is final after `fence`.
         """
@@ -128,7 +128,7 @@ class Restoration:
         """
         return max(archive.start for archive in self._archives[topic_id, index])
 
-    def is_in_former_folder(self, topic: Topic, archive: Archive) -> bool:
+    def is_in_former_folder(self, topic: Topic, archive: ManifestReader) -> bool:
         """Whether a partition's objects lie in a bucket folder that the topic has abandoned, and that the
         restored cluster will delete.
         """
@@ -171,7 +171,7 @@ class Restoration:
         state = self.image.remote_keys.get(topic.topic_id) or RemoteKeyState(topic.topic_id)
         plain = state.plain or not self.config_of(topic).encryption_enabled
         keys = RestoredKeys(self.backup, topic.topic_id, index, self.keys[topic.topic_id], plain=plain)
-        archive = Archive(self._store, topic.topic_id, index, keys, era)
+        archive = ManifestReader(self._store, topic.topic_id, index, keys, era)
         split = self._split[archive] = SplitTransactions(archive)
 
         async def check(piece: Piece) -> None:
@@ -191,7 +191,9 @@ class Restoration:
         if keys.found_plain and not state.plain:  # The snapshot predates the first upload.
             self.image.apply(replace(state, plain=True, was_plain=True))
 
-    async def _shorten(self, topic: Topic, index: int, archive: Archive, stored: Collection[str]) -> None:
+    async def _shorten(
+        self, topic: Topic, index: int, archive: ManifestReader, stored: Collection[str]
+    ) -> None:
         """Changes the manifest only in memory. `fence` writes it."""
         loaded = archive.head
         start = max((each.start for each in self.histories.of((topic.topic_id, index))), default=0)
@@ -249,7 +251,7 @@ class Restoration:
             )
             await self._store.put(key, [content])
 
-    async def markers_of(self, topic_id: UUID, archive: Archive) -> list[bytearray]:
+    async def markers_of(self, topic_id: UUID, archive: ManifestReader) -> list[bytearray]:
         """Returns a partition's missing transaction markers. A mirror gets them from its source instead."""
         return [] if topic_id in self.image.mirrors else await self._split[archive].markers()
 

@@ -16,7 +16,7 @@ from __future__ import annotations
 from collections.abc import Iterator, Mapping
 from typing import Final, NamedTuple
 
-from rivven.cluster.metadata.effective_broker_configs import CLUSTER_SCOPE, BrokerValues
+from rivven.cluster.metadata.effective_broker_configs import CLUSTER_SCOPE, EffectiveBrokerConfigs
 from rivven.cluster.metadata.image import MetadataImage
 from rivven.cluster.metadata.topic_names import TRANSACTION_TOPIC
 from rivven.cluster.metadata.topic_settings import CLEANUP_POLICY
@@ -26,7 +26,7 @@ from rivven.config.models import Config
 from rivven.config.topic_settings import TOPIC_DEFAULTS
 from rivven.features.tiered_storage.backup.object_format import SnapshotLabel, defaults_in_force
 from rivven.features.tiered_storage.backup.restore_preparation import Restoration
-from rivven.remote.manifest_reader import Archive
+from rivven.remote.manifest_reader import ManifestReader
 from rivven_shared.effects.retention import (
     DELETING_SETTINGS,
     settings_hastening_compaction,
@@ -106,7 +106,7 @@ def _new_defaults(config: Config, image: MetadataImage) -> dict[str, str]:
     dynamic = image.broker_configs
     if config.cluster:  # What a single node had set for its own id does not reach the nodes that join.
         dynamic = {CLUSTER_SCOPE: dynamic.get(CLUSTER_SCOPE, {})}
-    return defaults_in_force(BrokerValues(config.node.id, config.broker).values(dynamic))
+    return defaults_in_force(EffectiveBrokerConfigs(config.node.id, config.broker).values(dynamic))
 
 
 def _old_defaults(snapshot: SnapshotLabel, image: MetadataImage) -> dict[str, str]:
@@ -150,7 +150,7 @@ async def _expiring_at(restoration: Restoration, topic: Topic, unknown: set[str]
     return found
 
 
-async def _first_piece_ms(archive: Archive) -> int | None:
+async def _first_piece_ms(archive: ManifestReader) -> int | None:
     """Returns the timestamp by which the oldest records of a partition expire, or None if it has none."""
     async for piece in archive.pieces(archive.start):
         if piece.size:

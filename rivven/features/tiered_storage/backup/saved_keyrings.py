@@ -22,7 +22,7 @@ from rivven.config.models import Config
 from rivven.features.tiered_storage.backup.envelopes import make_saved_kek
 from rivven.features.tiered_storage.backup.reader import OpenedBackup, OpenedStore
 from rivven.keys.key_store_backup import keks_in
-from rivven.keys.metered_provider import ObservedProvider
+from rivven.keys.metered_provider import MeteredProvider
 from rivven_keys.keyring import key_name_in
 from rivven_keys.keyring_file import KeyringFile
 from rivven_keys.provider import BuiltInProvider, KeyGone, KeyProviderError, KeyRefused
@@ -52,7 +52,7 @@ def choose_saved_keks(config: Config, backup: OpenedBackup) -> list[SavedKek]:
 
 def _readable_keyrings(backup: OpenedBackup) -> Iterator[KeyringFile]:
     for provider in backup.providers:
-        keyring = provider.keyring if isinstance(provider, ObservedProvider) else provider
+        keyring = provider.keyring if isinstance(provider, MeteredProvider) else provider
         if isinstance(keyring, KeyringFile):
             try:
                 keyring.is_sealed()

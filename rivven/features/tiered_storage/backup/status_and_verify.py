@@ -31,7 +31,7 @@ from rivven.features.tiered_storage.backup.verdict import folder_of, topic_of, v
 from rivven.features.tiered_storage.service import Tiering
 from rivven.remote.bucket import BucketError
 from rivven.remote.manifest import HEAD_NAME
-from rivven.remote.manifest_reader import Archive
+from rivven.remote.manifest_reader import ManifestReader
 from rivven.remote.store import RemoteStore
 
 VERIFY_SECONDS: Final = 20.0
@@ -223,7 +223,7 @@ class RemoteInspection:
         keys = HeldKeys(self._key_of, topic.topic_id, position.partition, state)
         # A separate store has no cached manifest pages or footers, so everything is read from the bucket.
         store = RemoteStore(self._store.bucket, Unreported(), self._store.clock)
-        archive, offset = Archive(store, topic.topic_id, position.partition, keys, era), None
+        archive, offset = ManifestReader(store, topic.topic_id, position.partition, keys, era), None
         known = len(check.findings)
         if position == VerifiedUpTo(topic.topic_id):
             await check.check_topic_folder(topic, era)

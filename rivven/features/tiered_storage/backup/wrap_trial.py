@@ -16,7 +16,7 @@ from rivven.config.models import Config
 from rivven.core.start_failures import ExitCode, StartFailed
 from rivven.features.tiered_storage.backup.restore_preparation import Restoration
 from rivven.keys.loader import load_provider
-from rivven.keys.metered_provider import ObservedProvider
+from rivven.keys.metered_provider import MeteredProvider
 from rivven_keys.keyring import is_key_name
 from rivven_keys.provider import KeyContext, KeyGone, KeyRefused
 
@@ -56,7 +56,7 @@ def _key_names(restoration: Restoration) -> Iterator[tuple[str, UUID]]:
             yield next(stores).topics[topic.topic_id].key_name, topic.topic_id
 
 
-def _try_wrap(provider: ObservedProvider, name: str, context: dict[str, str]) -> None:
+def _try_wrap(provider: MeteredProvider, name: str, context: dict[str, str]) -> None:
     try:
         provider.wrap(name, os.urandom(_TRIAL_BYTES), context)
     except KeyGone:

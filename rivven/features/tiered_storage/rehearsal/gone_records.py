@@ -21,7 +21,7 @@ from collections.abc import Awaitable, Callable
 from typing import Final, Literal, NamedTuple
 from uuid import UUID
 
-from rivven.remote.manifest_reader import Archive
+from rivven.remote.manifest_reader import ManifestReader
 from rivven.remote.sealing import NoKeys, strip_signature
 from rivven.remote.store import RemoteStore
 
@@ -83,8 +83,8 @@ class GoneRecords:
         if (parts := _PIECE.fullmatch(key)) is None:
             return None
         topic_id, index, era = UUID(parts["topic"]), int(parts["partition"]), int(parts["era"] or 0)
-        own = Archive(self._own, topic_id, index, _Unverified(), era)
-        present = Archive(self._production, topic_id, index, _Unverified(), era)
+        own = ManifestReader(self._own, topic_id, index, _Unverified(), era)
+        present = ManifestReader(self._production, topic_id, index, _Unverified(), era)
         await own.load()
         if (piece := await own.piece_at(int(parts["offset"]))) is None:
             return None

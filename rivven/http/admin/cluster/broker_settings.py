@@ -15,7 +15,11 @@ from rivven.api.changed_defaults import find_affected_topics
 from rivven.api.configs import ConfigResource
 from rivven.api.permissions import Permission, Reach
 from rivven.cluster.metadata.commands import ConfigOperation
-from rivven.cluster.metadata.effective_broker_configs import CLUSTER_SCOPE, DYNAMIC_SETTINGS, BrokerValues
+from rivven.cluster.metadata.effective_broker_configs import (
+    CLUSTER_SCOPE,
+    DYNAMIC_SETTINGS,
+    EffectiveBrokerConfigs,
+)
 from rivven.config.units import to_plain_number
 from rivven.errors import InvalidConfig
 from rivven.http.admin.messaging.topics import NoQuery, SettingName, SettingText
@@ -105,7 +109,7 @@ class _BrokerSettingsRoute:
         dynamic = metadata.image.broker_configs
         merged = {**dynamic.get(CLUSTER_SCOPE, {}), **changes}
         after = {**dynamic, CLUSTER_SCOPE: {name: text for name, text in merged.items() if text is not None}}
-        new = BrokerValues(metadata.node_id, metadata.static_broker_values).topic_defaults(after)
+        new = EffectiveBrokerConfigs(metadata.node_id, metadata.static_broker_values).topic_defaults(after)
         affected = await find_affected_topics(metadata.image.topics.values(), metadata.topic_defaults, new)
         if not affected:
             return []

@@ -19,7 +19,7 @@ from rivven.types import Operation, ResourceType
 from rivven_shared.lag_causes import CauseKind, total_lag
 
 if TYPE_CHECKING:
-    from rivven.http.relay.in_process_client import Kafka
+    from rivven.http.relay.in_process_client import InProcessClient
     from rivven.http.views.consumers import Consumers
 
 
@@ -132,7 +132,7 @@ async def _list_groups(consumers: Consumers, call: AdminRequest[object, KindsQue
     return found
 
 
-async def _describe_group(kafka: Kafka, call: AdminRequest) -> GroupDetails:
+async def _describe_group(kafka: InProcessClient, call: AdminRequest) -> GroupDetails:
     from rivven.http.views.consumers import Consumers, is_share, topics_of_members
     from rivven.http.views.job_states import JobStates
 

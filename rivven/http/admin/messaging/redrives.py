@@ -13,7 +13,7 @@ from rivven.http.admin.routes import AdminRequest, AnyRoute, Input, Route
 from rivven.types import Operation, ResourceType
 
 if TYPE_CHECKING:
-    from rivven.http.relay.in_process_client import Kafka
+    from rivven.http.relay.in_process_client import InProcessClient
     from rivven.http.views.redrive_state import RedriveFacts
 
 _Index = Annotated[int, Field(ge=0, lt=2**31)]
@@ -49,7 +49,7 @@ class HeldLetters(BaseModel):
     partitions: list[HeldPartition] = Field(description="Only those that have held letters.")
 
 
-def routes(relay: Callable[[], Kafka]) -> list[AnyRoute]:
+def routes(relay: Callable[[], InProcessClient]) -> list[AnyRoute]:
     @cache
     def facts() -> RedriveFacts:
         from rivven.http.views.redrive_state import RedriveFacts

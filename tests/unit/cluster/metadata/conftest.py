@@ -3,7 +3,7 @@
 import pytest
 
 from rivven.cluster.metadata.controller import MetadataMachine
-from rivven.cluster.metadata.effective_broker_configs import BrokerValues
+from rivven.cluster.metadata.effective_broker_configs import EffectiveBrokerConfigs
 from rivven.cluster.metadata.forwarding import pack, unpack
 from rivven.cluster.metadata.image import FAMILIES
 from rivven.cluster.metadata.interfaces import Image
@@ -40,4 +40,4 @@ def _commands_are_forwarded(monkeypatch):
 
 @pytest.fixture
 def machine() -> MetadataMachine:
-    return MetadataMachine(BrokerValues(1, broker_defaults()))
+    return MetadataMachine(EffectiveBrokerConfigs(1, broker_defaults()))

@@ -6,7 +6,7 @@ from msgspec.structs import replace
 
 from rivven.cluster.metadata.commands import CreateTopic
 from rivven.cluster.metadata.controller import MetadataMachine
-from rivven.cluster.metadata.effective_broker_configs import BrokerValues
+from rivven.cluster.metadata.effective_broker_configs import EffectiveBrokerConfigs
 from rivven.cluster.metadata.forwarding import pack, unpack
 from rivven.cluster.metadata.nodes import EnrolNode
 from rivven.cluster.metadata.placement import AlterSynced, FenceNode, RegisterNode, SyncedChange
@@ -15,7 +15,9 @@ from rivven.config.broker_settings import broker_defaults
 
 class Controller:
     def __init__(self, nodes=3, racks=""):
-        self.machine = MetadataMachine(BrokerValues(1, {**broker_defaults(), "min.insync.replicas": 2}))
+        self.machine = MetadataMachine(
+            EffectiveBrokerConfigs(1, {**broker_defaults(), "min.insync.replicas": 2})
+        )
         self.image = self.machine.image
         for node_id in range(1, nodes + 1):
             self.enrol(node_id)

@@ -3,7 +3,7 @@
 import pytest
 
 from rivven.cluster.metadata.controller import MetadataMachine
-from rivven.cluster.metadata.effective_broker_configs import BrokerValues
+from rivven.cluster.metadata.effective_broker_configs import EffectiveBrokerConfigs
 from rivven.config.broker_settings import broker_defaults
 from rivven.errors import ErrorCode, RivvenError
 
@@ -25,7 +25,7 @@ def refusal(machine, command, code, now_ms=0):
 
 
 def restored(machine):
-    again = MetadataMachine(BrokerValues(1, broker_defaults()))
+    again = MetadataMachine(EffectiveBrokerConfigs(1, broker_defaults()))
     for event in machine.snapshot():
         again.apply(again.decode(machine.encode(event)))
     return again

@@ -10,7 +10,7 @@ from uuid import UUID
 from rivven.cluster.metadata import acls, quotas, revocations, roles, tokens, topics, users
 from rivven.cluster.metadata import commands as c
 from rivven.cluster.metadata.controller import MetadataMachine
-from rivven.cluster.metadata.effective_broker_configs import BrokerValues
+from rivven.cluster.metadata.effective_broker_configs import EffectiveBrokerConfigs
 from rivven.config.broker_settings import broker_defaults
 from rivven.errors import ErrorCode, RivvenError
 from rivven.protocol.scram import ScramMechanism, verifier_from_salted_password
@@ -74,7 +74,7 @@ FILLED: list[tuple[ModuleType, str, Callable[[int], Any], ErrorCode]] = [
 
 
 def empty_machine() -> MetadataMachine:
-    return MetadataMachine(BrokerValues(1, broker_defaults()))
+    return MetadataMachine(EffectiveBrokerConfigs(1, broker_defaults()))
 
 
 def send(machine: MetadataMachine, command: Any) -> None:

@@ -9,7 +9,7 @@ import pytest
 
 from rivven.cluster.metadata.commands import AlterBrokerConfigs, AlterTopicConfigs, ConfigChange, CreateTopic
 from rivven.cluster.metadata.controller import MetadataMachine
-from rivven.cluster.metadata.effective_broker_configs import BrokerValues
+from rivven.cluster.metadata.effective_broker_configs import EffectiveBrokerConfigs
 from rivven.config.broker_settings import broker_defaults
 from rivven.errors import ErrorCode, RivvenError
 from tests.unit.cluster.metadata.controller import decided
@@ -24,7 +24,7 @@ def do(machine: MetadataMachine, command: object) -> int:
 
 @pytest.fixture
 def machine() -> MetadataMachine:
-    machine = MetadataMachine(BrokerValues(1, broker_defaults()))
+    machine = MetadataMachine(EffectiveBrokerConfigs(1, broker_defaults()))
     do(machine, CreateTopic("orders", UUID(int=5), configs=(("retention.ms", "1000"),)))
     do(
         machine,

@@ -6,7 +6,7 @@ import pytest
 
 from rivven.cluster.metadata.commands import AlterTopicConfigs, ConfigChange, CreateTopic
 from rivven.cluster.metadata.controller import MetadataMachine
-from rivven.cluster.metadata.effective_broker_configs import BrokerValues
+from rivven.cluster.metadata.effective_broker_configs import EffectiveBrokerConfigs
 from rivven.cluster.metadata.group_configs import AlterGroupConfigs, GroupConfigs
 from rivven.cluster.metadata.tenants import deletions
 from rivven.cluster.metadata.tenants.deletions import (
@@ -30,7 +30,7 @@ KEYED = {"encryption.enabled": "true", "encryption.key": "of-acme"}
 
 @pytest.fixture
 def machine():
-    machine = MetadataMachine(BrokerValues(1, broker_defaults()))
+    machine = MetadataMachine(EffectiveBrokerConfigs(1, broker_defaults()))
     run(machine, CreateTopic(GROUP_TOPIC, uuid4(), 2, internal=True))
     run(machine, CreateTenant(Tenant("acme", key="of-acme")))
     run(machine, CreateNamespace("acme/prod"))

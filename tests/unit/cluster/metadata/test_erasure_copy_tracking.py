@@ -9,7 +9,7 @@ from msgspec.structs import replace
 from rivven.cluster.metadata import erasure_copy_tracking
 from rivven.cluster.metadata.commands import CreateTopic
 from rivven.cluster.metadata.controller import MetadataMachine
-from rivven.cluster.metadata.effective_broker_configs import BrokerValues
+from rivven.cluster.metadata.effective_broker_configs import EffectiveBrokerConfigs
 from rivven.cluster.metadata.erasure_orders import (
     ErasedRange,
     ErasedTopic,
@@ -35,7 +35,7 @@ from tests.unit.cluster.metadata.token_world import DAY, issue
 
 @pytest.fixture
 def machine():
-    return MetadataMachine(BrokerValues(1, broker_defaults()))
+    return MetadataMachine(EffectiveBrokerConfigs(1, broker_defaults()))
 
 
 def do(machine, command):

@@ -7,7 +7,7 @@ import pytest
 from rivven.cluster.metadata import erasure_rules, forwarding
 from rivven.cluster.metadata.commands import AlterTopicConfigs, ConfigChange, ConfigOperation, CreateTopic
 from rivven.cluster.metadata.controller import MetadataMachine
-from rivven.cluster.metadata.effective_broker_configs import BrokerValues
+from rivven.cluster.metadata.effective_broker_configs import EffectiveBrokerConfigs
 from rivven.cluster.metadata.erasure_orders import (
     BUCKET,
     DISKS,
@@ -34,7 +34,7 @@ TOPIC_ID = UUID(int=1)
 
 class OrderDesk:
     def __init__(self, *, internal=False, **configs):
-        self.machine, self.now_ms = MetadataMachine(BrokerValues(1, broker_defaults())), 1
+        self.machine, self.now_ms = MetadataMachine(EffectiveBrokerConfigs(1, broker_defaults())), 1
         self.image = self.machine.image
         self.family = self.image.of(ErasureOrders)
         settings = (("erasure.enable", "true"), *((k.replace("_", "."), v) for k, v in configs.items()))

@@ -4,7 +4,7 @@ from msgspec import to_builtins
 
 from rivven.cluster.metadata.bucket_fencing_token import PREFIXES_REMEMBERED, AdvanceFence, BucketFence
 from rivven.cluster.metadata.controller import MetadataMachine
-from rivven.cluster.metadata.effective_broker_configs import BrokerValues
+from rivven.cluster.metadata.effective_broker_configs import EffectiveBrokerConfigs
 from rivven.cluster.metadata.erasure_orders import ErasureStatus
 from rivven.cluster.metadata.nodes import EnrolNode, Nodes, UpgradeCluster
 from rivven.config.broker_settings import broker_defaults
@@ -12,7 +12,7 @@ from rivven.config.broker_settings import broker_defaults
 
 class Cluster:
     def __init__(self):
-        self.machine = MetadataMachine(BrokerValues(1, broker_defaults()))
+        self.machine = MetadataMachine(EffectiveBrokerConfigs(1, broker_defaults()))
         self.fence = self.machine.image.of(BucketFence)
 
     def decide(self, command):

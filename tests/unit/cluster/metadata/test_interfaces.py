@@ -8,7 +8,7 @@ import pytest
 
 from rivven.cluster.metadata import controller, image, records
 from rivven.cluster.metadata.controller import MetadataMachine
-from rivven.cluster.metadata.effective_broker_configs import BrokerValues
+from rivven.cluster.metadata.effective_broker_configs import EffectiveBrokerConfigs
 from rivven.cluster.metadata.interfaces import EventCodec
 
 
@@ -55,7 +55,7 @@ def machine(monkeypatch: pytest.MonkeyPatch) -> MetadataMachine:
     monkeypatch.setattr(controller, "_FAMILY_OF_COMMAND", {Paint: Paints})
     monkeypatch.setattr(records, "_FAMILY_CODECS", {Painted: Paints.codecs[0]})
     monkeypatch.setitem(records._DECODERS, "painted", Paints.codecs[0].build)
-    return MetadataMachine(BrokerValues(1, {}))
+    return MetadataMachine(EffectiveBrokerConfigs(1, {}))
 
 
 def test_command_of_a_metadata_extension_is_applied_journaled_and_included_in_snapshots(

@@ -3,7 +3,7 @@
 import pytest
 
 from rivven.cluster.metadata.controller import MetadataMachine
-from rivven.cluster.metadata.effective_broker_configs import BrokerValues
+from rivven.cluster.metadata.effective_broker_configs import EffectiveBrokerConfigs
 from rivven.cluster.metadata.quotas import AlterQuotas, QuotaAlteration, QuotaFamily
 from rivven.errors import ErrorCode
 from rivven.types import QuotaEntity
@@ -15,7 +15,7 @@ ANY_CLIENT: QuotaEntity = (("client-id", None), ("user", "alice"))
 
 class Stored:
     def __init__(self) -> None:
-        self.machine = MetadataMachine(BrokerValues(1, {}))
+        self.machine = MetadataMachine(EffectiveBrokerConfigs(1, {}))
 
     @property
     def family(self) -> QuotaFamily:

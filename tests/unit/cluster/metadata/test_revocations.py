@@ -9,7 +9,7 @@ import pytest
 from msgspec.structs import replace
 
 from rivven.cluster.metadata.controller import MetadataMachine
-from rivven.cluster.metadata.effective_broker_configs import BrokerValues
+from rivven.cluster.metadata.effective_broker_configs import EffectiveBrokerConfigs
 from rivven.cluster.metadata.revocations import (
     CERTIFICATE_FINGERPRINT,
     CERTIFICATE_SERIAL,
@@ -34,7 +34,7 @@ JWT = Credential("jwt", "id-1", issuer="https://issuer", subject="alice", issued
 
 class World:
     def __init__(self) -> None:
-        self.machine = MetadataMachine(BrokerValues(1, {}))
+        self.machine = MetadataMachine(EffectiveBrokerConfigs(1, {}))
 
     def submit(self, command: Any, now_ms: int = 0) -> Any:
         return do(self.machine, command, now_ms)

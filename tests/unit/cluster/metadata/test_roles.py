@@ -8,7 +8,7 @@ import pytest
 
 from rivven.cluster.metadata import records, roles
 from rivven.cluster.metadata.controller import MetadataMachine
-from rivven.cluster.metadata.effective_broker_configs import BrokerValues
+from rivven.cluster.metadata.effective_broker_configs import EffectiveBrokerConfigs
 from rivven.cluster.metadata.roles import DeleteRole, DynamicRole, GrantRole, PutRole, RevokeRole, Roles
 from rivven.core.permission_actions import Permit
 from rivven.errors import ErrorCode, RivvenError
@@ -99,7 +99,7 @@ def test_roles_survive_a_metadata_snapshot_unchanged(
     do(machine, PutRole(SHIPPING))
     for name in "abcde":
         do(machine, GrantRole("shipping", (f"user:{name}",)))
-    other = MetadataMachine(BrokerValues(1, {}))
+    other = MetadataMachine(EffectiveBrokerConfigs(1, {}))
     for event in machine.snapshot():
         other.apply(records.decode(records.encode(event)))
     ours, theirs = machine.image.of(Roles), other.image.of(Roles)

@@ -9,7 +9,7 @@ from msgspec.structs import replace
 
 from rivven.cluster.metadata import forwarding
 from rivven.cluster.metadata.controller import MetadataMachine
-from rivven.cluster.metadata.effective_broker_configs import BrokerValues
+from rivven.cluster.metadata.effective_broker_configs import EffectiveBrokerConfigs
 from rivven.cluster.metadata.nodes import Node, NodeChanged
 from rivven.cluster.metadata.registry import index
 from rivven.cluster.metadata.registry.records import (
@@ -31,7 +31,7 @@ from tests.unit.cluster.metadata.deciding import refusal, restored, run
 
 @pytest.fixture
 def machine():
-    return MetadataMachine(BrokerValues(1, broker_defaults()))
+    return MetadataMachine(EffectiveBrokerConfigs(1, broker_defaults()))
 
 
 def registration(subjects, subject, text, references=()):

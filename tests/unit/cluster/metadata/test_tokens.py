@@ -10,7 +10,7 @@ from msgspec.structs import replace
 
 from rivven.cluster.metadata import tokens as t
 from rivven.cluster.metadata.controller import MetadataMachine
-from rivven.cluster.metadata.effective_broker_configs import BrokerValues
+from rivven.cluster.metadata.effective_broker_configs import EffectiveBrokerConfigs
 from rivven.cluster.metadata.token_records import (
     TOKEN_CODECS,
     Token,
@@ -53,7 +53,7 @@ def test_issued_token_stores_all_its_fields_and_survives_a_snapshot(machine: Met
     assert (token.expires_at_ms, token.max_expires_at_ms) == (NOW + DAY, NOW + 7 * DAY)
     run(machine, t.RotateToken("one", secret(2), overlap_ms=DAY))
     run(machine, t.RecordTokenUses((("one", NOW + 5, "10.1.1.1"),)))
-    copy = MetadataMachine(BrokerValues(1, {}))
+    copy = MetadataMachine(EffectiveBrokerConfigs(1, {}))
     for event in machine.snapshot():
         copy.apply(copy.decode(copy.encode(event)))
     assert list(tokens(copy)) == list(tokens(machine))

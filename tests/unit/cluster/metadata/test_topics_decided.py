@@ -11,7 +11,7 @@ import pytest
 from rivven.cluster.metadata import topics
 from rivven.cluster.metadata.commands import CreatePartitions, CreateTopic, DeleteTopic
 from rivven.cluster.metadata.controller import MetadataMachine
-from rivven.cluster.metadata.effective_broker_configs import BrokerValues
+from rivven.cluster.metadata.effective_broker_configs import EffectiveBrokerConfigs
 from rivven.cluster.metadata.topic_names import GROUP_TOPIC, name_problem
 from rivven.cluster.metadata.topics import TopicCreated, TopicDeleted
 from rivven.config.broker_settings import broker_defaults
@@ -28,7 +28,9 @@ class Machine:
     """The machine with its decisions applied at once."""
 
     def __init__(self) -> None:
-        self.machine = MetadataMachine(BrokerValues(NODE, {**broker_defaults(), "num.partitions": 3}))
+        self.machine = MetadataMachine(
+            EffectiveBrokerConfigs(NODE, {**broker_defaults(), "num.partitions": 3})
+        )
         self.events: list[Any] = []
 
     def do(self, command: Any) -> Any:

@@ -9,7 +9,7 @@ import pytest
 from rivven.cluster.metadata import records, users
 from rivven.cluster.metadata.commands import AlterScram, ScramDeletion, ScramUpsertion, StoreScram
 from rivven.cluster.metadata.controller import MetadataMachine
-from rivven.cluster.metadata.effective_broker_configs import BrokerValues
+from rivven.cluster.metadata.effective_broker_configs import EffectiveBrokerConfigs
 from rivven.cluster.metadata.tokens import Tokens
 from rivven.cluster.metadata.users import (
     AlterUser,
@@ -33,7 +33,7 @@ ANN = (derive_verifier(SHA_256, "pw", b"salt" * 4, 4096), derive_verifier(SHA_51
 
 @pytest.fixture
 def machine() -> MetadataMachine:
-    made = MetadataMachine(BrokerValues(1, broker_defaults()))
+    made = MetadataMachine(EffectiveBrokerConfigs(1, broker_defaults()))
     do(made, StoreScram("ann", ANN))
     return made
 
@@ -134,7 +134,7 @@ def test_replacing_a_credential_in_one_request_keeps_the_users_settings(machine:
 
 def test_metadata_snapshot_holds_the_user_settings(machine: MetadataMachine) -> None:
     do(machine, AlterUser("ann", enabled=False, add_groups=("dev",)))
-    copy = MetadataMachine(BrokerValues(1, broker_defaults()))
+    copy = MetadataMachine(EffectiveBrokerConfigs(1, broker_defaults()))
     for event in machine.snapshot():
         copy.apply(copy.decode(copy.encode(event)))
     assert settings(copy) == settings(machine) == UserSettings(False, ("dev",))

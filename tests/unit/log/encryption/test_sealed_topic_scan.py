@@ -7,7 +7,7 @@ from uuid import UUID, uuid4
 
 import pytest
 
-from rivven.log.encryption.sealed_topic_scan import Traces, scan_topics
+from rivven.log.encryption.sealed_topic_scan import SealedTopicScan, scan_topics
 from rivven.log.files import OsFiles
 
 SEALED = b"RVNS" + bytes(200)
@@ -34,7 +34,7 @@ def test_topic_counts_as_encrypted_on_disk_if_any_partition_has_an_encrypted_seg
     (tmp_path / "strange").mkdir()
     asked = {plain, first, last, empty, uuid4()}
     found = scan_topics(OsFiles(), str(tmp_path), asked)
-    assert found == Traces({plain, first, last, empty}, {first, last})
+    assert found == SealedTopicScan({plain, first, last, empty}, {first, last})
 
 
 @pytest.mark.parametrize(

@@ -10,7 +10,7 @@ from pydantic import ValidationError
 
 from rivven.api.permissions import Permission
 from rivven.cluster.metadata.controller import MetadataMachine
-from rivven.cluster.metadata.effective_broker_configs import BrokerValues
+from rivven.cluster.metadata.effective_broker_configs import EffectiveBrokerConfigs
 from rivven.cluster.metadata.revocations import Revocations
 from rivven.http.admin.access import revocations
 from rivven.http.admin.routes import AdminRequest
@@ -32,7 +32,7 @@ class World:
     """The routes over a machine that commits at once."""
 
     def __init__(self) -> None:
-        self.machine = MetadataMachine(BrokerValues(1, {}))
+        self.machine = MetadataMachine(EffectiveBrokerConfigs(1, {}))
         metadata = SimpleNamespace(image=self.machine.image, submit=self.submit)
         authentication = SimpleNamespace(users=None, issuers=Issuers())
         services = SimpleNamespace(
