@@ -49,6 +49,19 @@ def test_node_whose_port_is_closed_is_fenced_as_soon_as_its_lease_has_ended(cont
     assert_fenced_between(node, 3, 0.9, 1.3)
 
 
+@pytest.mark.parametrize("port_closed", [False, True])
+def test_shortest_session_timeout_still_leaves_a_margin_after_the_lease(controller, port_closed):
+    node = controller(session_timeout_secs=1)
+    node.wait(2.2)
+    # The last heartbeat comes between two rounds, so that one round falls within the margin.
+    node.loop.run_until_complete(asyncio.sleep(0.05))
+    node.wait(0.1)
+    node.beats[3] = None
+    if port_closed:
+        node.refusing.add(3)
+    assert_fenced_between(node, 3, 1.0, 1.1)
+
+
 def test_stopping_node_is_fenced_at_once_and_has_a_whole_session_when_it_returns(controller):
     node = controller()
     node.beats[3] = {"leaving": True}

@@ -2,7 +2,7 @@
 
 import pytest
 
-from rivven.cluster.metadata.placement import DrainNode, RemoveNode
+from rivven.cluster.metadata.placement import DrainNode, RemoveNode, ReplaceNode
 from tests.simulation.membership.world import simulated
 
 FULL, EXPIRING = {"disk_full": True}, {"certificate_expiring": True}
@@ -172,3 +172,17 @@ async def test_stopping_controller_hands_over_and_a_voter_is_removed_only_after_
     )
     assert await leader.submit(RemoveNode(first.id)) is None
     assert first.id not in voters[0]
+
+
+@pytest.mark.cluster
+@simulated
+async def test_voter_is_replaced_only_after_its_demotion(world):
+    leader, _, third = await world.grow(3)
+    await third.stop()
+    assert third.id in leader.voters
+    voters = []
+    leader.log.on_commit.append(
+        lambda _: leader.image.nodes.by_id[third.id].member or voters.append(leader.voters)
+    )
+    assert await leader.submit(ReplaceNode(third.id)) is None
+    assert third.id not in voters[0]

@@ -151,6 +151,17 @@ def test_open_transaction_survives_producer_eviction_expiry_and_a_lost_snapshot(
         assert keys_in(b) == [b"k"] * 5
 
 
+@pytest.mark.parametrize("outcome", [COMMIT, ABORT], ids=["commit", "abort"])
+def test_each_transaction_is_undecided_until_the_high_watermark_has_passed_its_marker(outcome) -> None:
+    # The first watermark matters, because a call forgets the transactions that it finds decided.
+    stable_ends = [0, 0, 2, 2, 4, 4, 6]
+    for first in range(len(stable_ends)):
+        with broker() as b:
+            b.log.high_watermark = lambda: 0
+            b.commit(*(batch for each in (7, 8, 9) for batch in (data(each, b"v"), ending(each, outcome))))
+            assert [b.log.stable_end(mark) for mark in range(first, len(stable_ends))] == stable_ends[first:]
+
+
 def test_log_without_transactions_writes_the_first_producer_snapshot_format() -> None:
     files = CrashFiles()
     for batch, version in ((batch_of(b"v", producer_id=1), 1), (data(7, b"a"), 2)):

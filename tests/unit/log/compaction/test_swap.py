@@ -2,6 +2,11 @@
 
 from __future__ import annotations
 
+import random
+from contextlib import suppress
+from copy import deepcopy
+from itertools import count
+
 import pytest
 from crc32c import crc32c
 
@@ -20,7 +25,7 @@ from rivven.log.compaction.swap import (
     store_first_dirty_offset,
     swap_path,
 )
-from rivven.testing.files import CrashFiles
+from rivven.testing.files import CrashFiles, PowerCut
 
 BASES = (0, 10, 20, 30)
 
@@ -93,6 +98,28 @@ def test_recovery_completes_a_segment_swap_whose_old_segments_were_already_remov
         files.remove(f"/d/{base:020d}.log")
     assert recover(files, "/d") == 1
     assert names(files) == DONE
+
+
+def test_power_cut_at_any_step_of_a_swap_leaves_the_old_segments_or_the_new_one(files: CrashFiles) -> None:
+    old, new = [b"log 0", b"log 10", b"log 20", b"log 30"], [b"log 0", b"new", b"log 30"]
+    files.sync_directory("/")
+    prepared = prepare(files)
+    for step in count(1):
+        cut, committed, finished = deepcopy(files), False, False
+        cut.cut_power_at = cut.operations + step
+        with suppress(PowerCut):
+            commit(cut, "/d", prepared)
+            committed = True
+            finish(cut, "/d", 10, 30)
+            finished = True
+        for seed in range(8):
+            after = deepcopy(cut)
+            after.crash(random.Random(seed))
+            recover(after, "/d")
+            found = [after.content(f"/d/{name}") for name in after.list("/d") if name.endswith(".log")]
+            assert found == new or (found == old and not committed), (step, seed)
+        if finished:
+            break
 
 
 def test_swap_recovery_ignores_files_whose_names_only_resemble_swap_files(files: CrashFiles) -> None:
