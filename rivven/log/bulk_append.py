@@ -26,7 +26,7 @@ succeeded, `synced` raises the durable ends, and tells the listeners again. A *r
 Why it is safe
 --------------
 - The steps run on the event loop without a pause. A listener may start other appends, so none is called
-  between `_choose` and the end of `_cache`.
+  between `_choose` and the end of `_cache`, unless a failed write takes the whole directory offline.
 - A pass has at most one batch for each log, so it cannot reorder a log's batches by leaving one. Between logs
   no order is promised.
 - A failed write is judged by `LogWriter.finish_write`, as on the general path, and leaves its log unchanged.
@@ -55,6 +55,7 @@ from rivven.log.producers import ProducerEntry
 from rivven.log.segment import Segment
 from rivven.log.segment_roll import may_seal
 from rivven.log.store import LoadedLog
+from rivven.log.wal import WRITE_BACK_BYTES
 from rivven.records.batch import CONTROL, TRANSACTIONAL, BatchHeader
 
 NOT_APPENDED = -1
@@ -91,7 +92,7 @@ class _Usual(msgspec.Struct, gc=False):
     stored: Buffer = b""
     """The bytes for the file, from `_encode`."""
     file: File | None = None
-    """From `_write`, if the file may stay open until its sync."""
+    """From `_write`, unless too many files would stay open."""
 
 
 class LogOwner(Protocol):
@@ -262,7 +263,11 @@ class AppendPass:
                 result = error
             if result != len(stored) and not self._finish_write(each, file, result):
                 return self._leave_from(usual, count)
-            if count < context.pins_left:
+            # Descriptors may be short, but a completed block needs its file to start the write-back.
+            if (
+                count < context.pins_left
+                or each.position % WRITE_BACK_BYTES + len(stored) >= WRITE_BACK_BYTES
+            ):
                 each.file = file
             before, started = started, clock()
             if started - before > SLOW_WRITE_SECONDS:

@@ -28,7 +28,7 @@ from rivven.log.context import LogContext
 from rivven.log.reader import LogReader
 from rivven.log.replica_writer import ReplicaWriter
 from rivven.log.segment import UNKNOWN_TIMESTAMP, Segment
-from rivven.log.segment_index import load_timestamps
+from rivven.log.segment_index import SEGMENTS_PER_JOB, load_timestamps
 from rivven.log.segment_scan import BatchDamaged
 from rivven.log.store import LoadedLog, LogStore
 from rivven.log.writer import LogWriter
@@ -169,19 +169,22 @@ class PartitionLog(LogStore):
 
     async def load_cleaning_timestamps(self) -> bool:
         """Loads the timestamps that `cleanable` lacks after a start or a swap. False if it lacks none."""
-        loaded, context = self.loaded, self.context
+        loaded = self.loaded
         if loaded is None or loaded.replacing or not self.online:
             return False
         if not (unknown := self._lacking_timestamps(loaded)):
             return False
-        job = partial(
-            load_timestamps, context.files, context.cache, unknown, self.config.index_interval_bytes
-        )
+        for first in range(0, len(unknown), SEGMENTS_PER_JOB):
+            await self._load_timestamps(unknown[first : first + SEGMENTS_PER_JOB])
+        return True
+
+    async def _load_timestamps(self, segments: list[Segment]) -> None:
+        context, interval = self.context, self.config.index_interval_bytes
+        job = partial(load_timestamps, context.files, context.cache, segments, interval)
         try:
             await run_on_worker(context.threads, context.readers, job)
         except (BatchDamaged, OSError) as error:
-            if not self.deleted and not any(segment.retired for segment in unknown):
+            if not self.deleted and not any(segment.retired for segment in segments):
                 context.log_error(f"{self!r}: {error}")
-        for segment in unknown:
+        for segment in segments:
             context.index_memory.touch(segment)
-        return True

@@ -27,7 +27,7 @@ from rivven.errors import OffsetOutOfRange, StorageFailed
 from rivven.log.partition_log import PartitionLog
 from rivven.log.producers import ProducerEntry
 from rivven.log.segment import UNKNOWN_TIMESTAMP, Segment
-from rivven.log.segment_index import load_timestamps
+from rivven.log.segment_index import SEGMENTS_PER_JOB, load_timestamps
 from rivven.log.segment_scan import BatchDamaged
 from rivven.log.store import LoadedLog
 from rivven.workers.threads import run_on_worker
@@ -178,10 +178,6 @@ async def _ensure_timestamps(log: PartitionLog, loaded: LoadedLog, expiry_ms: in
             return
         if not all(UNKNOWN_TIMESTAMP < segment.max_timestamp < expiry_ms - age_max for segment in segments):
             return
-
-
-SEGMENTS_PER_JOB = 64
-"""Most segments whose timestamps one job loads, so that reads need not wait long for its thread."""
 
 
 async def _load_timestamps(log: PartitionLog, segments: list[Segment]) -> None:

@@ -30,6 +30,8 @@ from rivven.log.segment_scan import BatchDamaged
 
 INDEX_MEMORY_BYTES = 32 << 20
 """Memory for the indexes of closed segments: sixteen full 1 GiB segments being read from the start."""
+SEGMENTS_PER_JOB = 64
+"""Most segments whose timestamps one job loads, so that reads need not wait long for its thread."""
 NOT_INDEXED = -1
 """Stands for the last offset of a batch that no index entry describes, so that there is nothing to compare.
 """

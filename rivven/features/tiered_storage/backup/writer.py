@@ -204,10 +204,11 @@ class BackupWriter:
         A partition can lose its leader at any await. So `read_ends` asks the bucket for the uploads of such
         partitions right before the heartbeat is dated, and again right before the warning.
         """
+        half_time = asyncio.get_running_loop().time() + seconds / 2
 
         async def read_ends_briefly() -> None:
             with suppress(TimeoutError):
-                async with asyncio.timeout(seconds / 2):  # The heartbeat must still get its turn.
+                async with asyncio.timeout_at(half_time):  # The heartbeat must still get its turn.
                     await read_ends()
 
         changes = self._changes
