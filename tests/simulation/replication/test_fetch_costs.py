@@ -258,7 +258,7 @@ async def test_share_fetch_reports_revoked_rights_and_a_new_leader_for_unchanged
         return {entry.partition_index: entry.error_code for entry in member.entries}
 
     world.denied = ResourceType.TOPIC
-    assert await errors() == await errors() == dict.fromkeys(range(3), ErrorCode.UNKNOWN_TOPIC_ID)
+    assert await errors() == await errors() == dict.fromkeys(range(3), ErrorCode.TOPIC_AUTHORIZATION_FAILED)
     world.denied = None
     assert await errors() == {}
     parked, began = await member.park(), world.loop.now

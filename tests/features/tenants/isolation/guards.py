@@ -68,6 +68,10 @@ GUARDS = {
         Guard("http/admin/messaging/transactions.py", " if call.owns(each.transactional_id)", ""),
         "root beside tenant",
     ),
+    "owning a denied topic id": (
+        Guard("api/name_authorization.py", "if self.owns(topic.name) or is_imported:", "if True:"),
+        "tenants",
+    ),
     "owning a fetch session": (Guard("api/fetch_sessions.py", "session.owner != owner", "False"), "tenants"),
     "owning a connection": (
         Guard("http/admin/access/client_sessions.py", "call.chosen in (realm, tenant_of(realm))", "True"),

@@ -61,6 +61,7 @@ class World:
             metadata=self.metadata,
             authentication=self.services,
             roles=RoleDirectory(),
+            tokens=SimpleNamespace(is_suspended=lambda _token: False),
             lookup=NameLookup(self.users, lambda: self.services.issuers),
             chain=SimpleNamespace(engines={}, super_users=()),
         )
