@@ -24,6 +24,7 @@ MAY_IMPORT_THE_BROKER = {
     "authz/dry_run.py",
     "cluster/local_commands.py",
     "cluster/secrets.py",
+    "commands/apply.py",
     "commands/cache.py",
     "commands/config.py",
     "commands/connect.py",
