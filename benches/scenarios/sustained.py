@@ -187,4 +187,4 @@ def _attempt(name: str, recover: Callable[[], None] | None = None) -> Iterator[N
 
 def _print(name: str, side: str, turn: Turn) -> None:
     figures = "; ".join(f"{figure} {report.number(value)}" for figure, value in turn.figures.items())
-    print(f"{time.strftime('%X')} {name:10}{side:21}{figures}", flush=True)
+    print(f"{time.strftime('%X')} {name:14}{side:21}{figures}", flush=True)
