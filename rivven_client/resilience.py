@@ -46,13 +46,13 @@ class Resilience:
     @property
     def state(self) -> str:
         """The circuit breaker's state: closed, open or half-open."""
-        return self._breaker.current_state
+        return pybreaker.STATE_HALF_OPEN if self._trying else self._breaker.current_state
 
     @contextmanager
     def attempt(self) -> Iterator[None]:
         """Wraps one call. While the circuit is open, raises CircuitOpen, except for one probing call. Only
         Unavailable and OutcomeUnknown count as failures of the cluster."""
-        self._admit()
+        is_probe = self._admit()
         try:
             yield
         except (Unavailable, OutcomeUnknown) as failure:
@@ -65,17 +65,19 @@ class Resilience:
         else:
             self._note_success()
         finally:
-            self._trying = False
+            if is_probe:
+                self._trying = False
 
-    def _admit(self) -> None:
-        if self.state != pybreaker.STATE_OPEN:
-            return
+    def _admit(self) -> bool:
+        """Raises CircuitOpen, or returns whether the call is the probe."""
+        if self._breaker.current_state != pybreaker.STATE_OPEN:
+            return False
         opened = self._stored.opened_at or datetime.now(UTC)
         left = (opened + timedelta(seconds=self._open_s) - datetime.now(UTC)).total_seconds()
         with self._lock:
             if left <= 0 and not self._trying:
                 self._trying = True
-                return
+                return True
         raise CircuitOpen(
             f"too many requests to the cluster went unanswered; it is tried again in {max(left, 0):.1f} s",
             FailureKind.UNREACHABLE,
@@ -89,10 +91,11 @@ class Resilience:
 
     def call_with_retries(self, call: Callable[[], Result], deadline_s: float) -> Result:
         """Makes a read-only call, and retries it with exponential backoff and jitter until the deadline."""
+        is_too_late = tenacity.stop_before_delay(deadline_s)
         retrying = tenacity.Retrying(
-            retry=tenacity.retry_if_exception(self._take_retry_budget),
+            retry=tenacity.retry_if_exception(_is_retriable),
             wait=tenacity.wait_random_exponential(FIRST_WAIT_S, WAIT_S_MAX),
-            stop=tenacity.stop_before_delay(deadline_s),
+            stop=lambda retry: is_too_late(retry) or not self._take_retry_budget(),
             reraise=True,
         )
         result: Result = retrying(self._call_through_breaker, call)
@@ -102,15 +105,17 @@ class Resilience:
         with self.attempt():
             return call()
 
-    def _take_retry_budget(self, failure: BaseException) -> bool:
-        if not isinstance(failure, Unavailable) or isinstance(failure, CircuitOpen):
-            return False
+    def _take_retry_budget(self) -> bool:
         with self._lock:
             if self._budget < 1:
                 return False
             self._budget -= 1
             self.repeats += 1
         return True
+
+
+def _is_retriable(failure: BaseException) -> bool:
+    return isinstance(failure, Unavailable) and not isinstance(failure, CircuitOpen)
 
 
 def _raise(failure: BaseException) -> NoReturn:

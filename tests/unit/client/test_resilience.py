@@ -26,3 +26,15 @@ def test_one_successful_call_closes_the_open_circuit_breaker():
     with policy.attempt(), pytest.raises(CircuitOpen):
         policy.call_with_retries(down, 60)
     assert policy.state == "closed"
+
+
+def test_earlier_call_that_ends_during_a_probe_lets_no_second_probe_in():
+    policy = resilience.Resilience(failures_max=1, open_s=0)
+    earlier = policy.attempt()
+    earlier.__enter__()
+    with pytest.raises(Unavailable), policy.attempt():
+        down()
+    with policy.attempt():
+        earlier.__exit__(TimeoutError, TimeoutError(), None)
+        with pytest.raises(CircuitOpen), policy.attempt():
+            pass

@@ -153,6 +153,7 @@ def test_read_does_not_wait_for_a_retry_beyond_the_deadline(service):
     attempts, _ = service.call("read", Unavailable)
     assert 1 < attempts < 11
     assert service.now < 2
+    assert service.client.stats().repeats == attempts - 1
 
 
 @pytest.mark.parametrize("kind", ["read", "change"])
@@ -280,6 +281,7 @@ def test_open_circuit_lets_one_call_probe_after_each_pause_until_one_is_answered
 
     def probe():
         beside.extend(service.call(kind) for kind in ("send", "change"))
+        assert client.stats().circuit == "half-open"
         raise Unavailable("still down")
 
     service.call("send", Unavailable)
