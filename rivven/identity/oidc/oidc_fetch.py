@@ -236,6 +236,7 @@ async def _send_request(
     """
     import httpx
 
+    request.extensions["trace"] = _close_after_failed_handshake()
     if addresses is not None:
         host = request.extensions["sni_hostname"] = request.url.raw_host.decode()
         *first, last = await addresses(host)
@@ -245,6 +246,20 @@ async def _send_request(
                 return await client.send(request, stream=True)
         request.url = request.url.copy_with(host=last)
     return await client.send(request, stream=True)
+
+
+def _close_after_failed_handshake() -> Callable[[str, dict[str, Any]], Awaitable[None]]:
+    """A trace callback for one request. httpx leaves the socket open if a time limit or a stop cancels the
+    TLS handshake, so a provider that hangs would cost a descriptor for each attempt."""
+    connected = []
+
+    async def trace(event: str, details: dict[str, Any]) -> None:
+        if event == "connection.connect_tcp.complete":
+            connected.append(details["return_value"])
+        elif event == "connection.start_tls.failed":
+            await connected.pop().aclose()
+
+    return trace
 
 
 async def _get(

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import json
+import socket
 import threading
 from collections.abc import Callable, Iterator
 from dataclasses import replace
@@ -136,6 +137,20 @@ async def test_oidc_fetch_cuts_off_a_response_that_trickles_in(
 
     issuer.script = drip
     assert "no complete answer within 0.5 s" in await failure(source(issuer, discovery=False), 0.5)
+
+
+async def test_oidc_fetch_that_is_cancelled_in_its_tls_handshake_closes_the_connection(pki: Pki) -> None:
+    loop = asyncio.get_running_loop()
+    with socket.create_server(("127.0.0.1", 0)) as silent:
+        silent.setblocking(False)
+        url = f"https://127.0.0.1:{silent.getsockname()[1]}"
+        fetch = asyncio.create_task(fetch_keys(KeySource(url, url, False, pki.ca), seconds_max=300))
+        connection, _ = await loop.sock_accept(silent)
+    with connection:
+        assert await loop.sock_recv(connection, 65536), "the handshake has begun"
+        fetch.cancel()
+        await asyncio.wait([fetch])
+        assert await asyncio.wait_for(loop.sock_recv(connection, 65536), 30) == b""
 
 
 async def test_oidc_fetch_refuses_a_certificate_from_an_untrusted_ca(
