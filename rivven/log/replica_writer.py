@@ -97,7 +97,7 @@ class ReplicaWriter:
         try:
             while position < total:
                 header = parse_header(batches, position)
-                base, length, epoch, _, _, attributes, delta, _, timestamp, _, _, _, _ = header
+                base, length, epoch, _, _, attributes, delta, _, _, _, _, _, _ = header
                 following = position + length + 12
                 if following > total:
                     raise CorruptBatch("a batch is cut short")
@@ -120,7 +120,7 @@ class ReplicaWriter:
                 if following < total:
                     # More batches follow, and one system call shall write them all.
                     queue.gathering = True
-                stamped = timestamp if attributes & LOG_APPEND_TIME else -1
+                stamped = header.trusted_timestamp if attributes & LOG_APPEND_TIME else -1
                 self._writer.add_batch(loaded, batch, header, base, stamped, now_ms)
                 position, end = following, base + delta + 1
         finally:
@@ -173,6 +173,7 @@ class ReplicaWriter:
             size = header.size_bytes + (FRAME_OVERHEAD_BYTES if store.config.encryption_enabled else 0)
             last, timestamp = header.last_offset, header.trusted_timestamp
             room = segment_roll.append_limits(store, loaded.active, size, last, timestamp, now_ms)
+            self._writer.room = room or segment_roll.NO_ROOM  # Older bounds could choose another segment.
             base = end if room is None else loaded.active.base_offset
             if loaded.notes_saved and base in loaded.notes.reaches:
                 return

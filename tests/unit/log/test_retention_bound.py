@@ -48,6 +48,19 @@ def test_old_record_expires_although_new_ones_follow_it_at_once(append, restarts
         assert timestamps_left(made) == [old + SEGMENT + 1, NOW]
 
 
+def test_gap_survives_a_crash_when_the_clock_has_caught_up_with_its_segment():
+    config = replace(CONFIG, segment_ms=2 * CLOCK_AHEAD_MS)
+    ahead = NOW + 2 * CLOCK_AHEAD_MS
+    with broker(config=config) as first:
+        for _ in range(2):
+            produce(first, ahead)
+        first.clock.ms += CLOCK_AHEAD_MS + 1
+        copy(first, ahead + config.segment_ms + 1)
+        files = first.stop(clean=False)
+    with broker(files, config) as made:
+        assert [parse_header(batch).base_offset for batch in made.read_all()] == [0, 1, 3]
+
+
 def test_first_check_after_a_start_deletes_all_expired_segments_and_reads_few_others(monkeypatch):
     monkeypatch.setattr(retention, "SEGMENTS_PER_JOB", 2)
     timestamps = [NOW - RETENTION + number * 2 * SEGMENT for number in range(10)]
