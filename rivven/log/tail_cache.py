@@ -243,11 +243,13 @@ class TailCache:
         self._sweeps += 1
         if self._sealed and self._sweeps % SEALED_SWEEPS:
             return
-        offsets = self._offsets
-        count, self._aged_end = bisect_right(offsets, self._aged_end) - 1, offsets[-1]
+        offsets, previous_end = self._offsets, self._aged_end
+        count, self._aged_end = bisect_right(offsets, previous_end) - 1, offsets[-1]
         if count > 0:
             self.wanted = self._read_end > offsets[0]
             self.drop_oldest(count)
+        elif self._read_end < previous_end:  # They were evicted unread.
+            self.wanted = False
 
     def drop_oldest(self, count: int) -> None:
         allowance, positions = self._allowance, self._positions

@@ -170,6 +170,18 @@ def test_plain_log_uses_the_tail_cache_only_while_a_consumer_reads_its_end():
             assert cached(b) == count
 
 
+@pytest.mark.parametrize("reader_stays", [False, True])
+def test_log_that_overflows_its_cache_between_sweeps_is_cached_only_for_a_reader(reader_stays):
+    threads = StepThreads()
+    tail = tail_of(HotMemory(10_000, threads))
+    for end in (100, 200, 300):
+        filled(tail, 50, size=1000, start=end - 100)
+        if reader_stays:
+            assert tail.read(end - 1, ALL, end, at_least_one=True).size
+        threads.advance(SWEEP_SECONDS)
+    assert bool(len(tail)) == reader_stays
+
+
 def test_encrypted_log_is_cached_only_for_a_reader_and_until_it_is_idle():
     with broker(config=SEALED, keys=StaticSegmentKeys()) as b:
         b.commit(batch_of(b"unread"))
