@@ -312,7 +312,11 @@ LOADS = (
         (KAFKA, RIVVEN, KAFKA_SYNCED, TWO_PROCESSES),
     ),
     Load("flat_one", "full speed, one partition", _at_full_speed(15_000, 1)),
-    Load("flat_large", "full speed, 256 KiB batches", _at_full_speed(80_000, 16, LARGE_BATCHES, LONG_LINGER)),
+    Load(
+        "flat_large",
+        "full speed, 256 KiB batches and 20 ms of linger",
+        _at_full_speed(80_000, 16, LARGE_BATCHES, LONG_LINGER),
+    ),
     Load("flat_batch", "full speed, only `batch.size`", _at_full_speed(80_000, 16, LARGE_BATCHES), (RIVVEN,)),
     Load("flat_linger", "full speed, only `linger.ms`", _at_full_speed(50_000, 16, LONG_LINGER), (RIVVEN,)),
     Load("flat_replicas", "full speed on three nodes", _at_full_speed(15_000, 16), nodes=3),

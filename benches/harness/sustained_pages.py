@@ -88,15 +88,13 @@ def headlines(run: Run) -> list[str]:
     if worst is not None and worst not in shown:
         shown.append(worst)
     rows = [_headline(name, run.loads[name], figure) for name, figure in shown]
-    legend = [
-        SETTING,
-        "In brackets is Rivven's figure divided by that Kafka's. It is bold where Rivven is worse.",
-    ]
+    legend = [SETTING]
     if cold := [name for name in dict(shown) if run.loads[name].is_cold(KAFKA)]:
         titles = "; ".join(f"*{TITLES[name]}*" for name in cold)
         legend.append(f"Kafka's JIT compiler was still at work, which flatters Rivven, in: {titles}.")
     return [
         " ".join(_summary(run, shown, worst)),
+        "In brackets is Rivven's figure divided by that Kafka's. It is bold where Rivven is worse.",
         table(["load", "better is", RIVVEN, KAFKA, KAFKA_SYNCED], rows),
         "\n".join([*legend, *_provenance(run)]),
     ]
@@ -216,12 +214,13 @@ def _summary(run: Run, shown: Sequence[tuple[str, str]], worst: tuple[str, str] 
     said = "; ".join(f"{verdict} {_listed(kinds)}" for verdict, kinds in verdicts.items() if kinds)
     if worst is not None:
         said += f", and at worst behind by a factor of {1 / _lead(run, KAFKA, *worst):.1f}"
+        said += f", in {FIGURES[worst[1]].partition(',')[0]}"
     if said:
         yield f"Rivven is {said}."
     if leads := [lead for row in shown if (lead := _lead(run, KAFKA_SYNCED, *row))]:
         yield (
             "Against a Kafka that also syncs before each acknowledgement, it is ahead in"
-            f" {sum(lead > 1 for lead in leads)} of these {len(leads)} figures."
+            f" {sum(lead > 1 for lead in leads)} of the {len(leads)} figures that both have."
         )
 
 
