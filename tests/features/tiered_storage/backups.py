@@ -84,14 +84,15 @@ def wait_for_backup(node):
     return until(complete, 120, lambda: f"{status(node)} {node.tail()}")
 
 
-def wait_for_partition(node, read, topic, index=0):
+def wait_for_partition(node, read, topic, index=0, but_last=0):
     """Wait until the bucket has one partition's records, which no status tells while another is held back.
 
-    `read` returns an object by its key below the prefix.
+    `read` returns an object by its key below the prefix. `but_last` is the number of records left out.
     """
     settings = node.connection().librdkafka(group_id="unused", isolation_level="read_uncommitted")
     with closing(Consumer(settings)) as consumer:
         _, end = consumer.get_watermark_offsets(TopicPartition(topic, index), 60)
+    end -= but_last
     folder = f"{topic_id(node, topic)}/{index}/"
     node.until(lambda: decode_head(folder, strip_signature(read(folder + HEAD_NAME))).end >= end, 120)
 

@@ -8,6 +8,7 @@ from functools import partial
 
 import pytest
 
+from rivven.cluster.metadata.topic_names import GROUP_TOPIC
 from rivven.features.tiered_storage.backup.status_and_verify import LISTED_MAX
 from rivven.peers.certificates import node_key
 from rivven.protocol import messages as m
@@ -36,6 +37,7 @@ from tests.features.tiered_storage.backups import (
     topic_id,
     transactional,
     wait_for_backup,
+    wait_for_partition,
 )
 from tests.features.tiered_storage.tiered import QUICK, consume, produce
 from tests.interop.key_services import kms_section
@@ -198,7 +200,9 @@ def test_restored_share_group_resumes_and_skips_no_new_record(node, tmp_path):
             assert got == [*left, b"new"]
 
 
-def test_restore_from_backup_loads_correct_group_offsets_through_the_offsets_index(node, tmp_path):
+def test_restore_from_backup_loads_correct_group_offsets_through_the_offsets_index(
+    node, seaweed, remote, tmp_path
+):
     groups = ("idle", "ahead", "deleted", "committed", "aborted", "late", "hanging")
     # Group ids in one partition, so that one index lists them all and one transaction holds back the upload.
     named = {group: next(in_first_shard(group)) for group in (*groups, "busy")}
@@ -223,7 +227,8 @@ def test_restore_from_backup_loads_correct_group_offsets_through_the_offsets_ind
         hanging = producers["hanging"]
         assert hanging.init() == hanging.send_offset(named["hanging"], "orders", 2) == 0
         assert late.end() == 0  # Its offset reaches the bucket, and its marker does not.
-    until(lambda: status(node)["waiting_bytes"] < 1_000, why=lambda: status(node))
+        until(lambda: stable_offset(client, named["late"], "orders") == 2)
+    wait_for_partition(node, lambda key: seaweed.read(remote["prefix"] + key), GROUP_TOPIC, but_last=2)
     node.stop()
     come_back(node, tmp_path)
     with Client(node.connection()) as client:
