@@ -220,7 +220,7 @@ def _summary(run: Run, shown: Sequence[tuple[str, str]], worst: tuple[str, str] 
     if leads := [lead for row in shown if (lead := _lead(run, KAFKA_SYNCED, *row))]:
         yield (
             "Against a Kafka that also syncs before each acknowledgement, it is ahead in"
-            f" {sum(lead > 1 for lead in leads)} of the {len(leads)} figures that both have."
+            f" {sum(lead > 1 for lead in leads)} of the {len(leads)} rows below that have both."
         )
 
 
