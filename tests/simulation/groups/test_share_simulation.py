@@ -44,6 +44,7 @@ from tests.unit.moments import RestlessClock
 SEEDS = seeds(15)
 PLACE, LOCK_MS, DELIVERIES, UNFINISHED = (UUID(int=1), 0), 30_000, 3, 12
 SPARE_DELIVERIES = 5
+DRAIN_ROUNDS_WITH_CRASHES = 200
 
 
 WORKERS = {"a": "a" * 64, "b": "b" * 64, "c": "b" * 64}
@@ -55,6 +56,7 @@ def lock_ms(holder):
 
 class World:
     jobs = False
+    crash_odds = 0.05
 
     def __init__(self, seed):
         self.random, self.image, self.now = random.Random(seed), new_image(), 1
@@ -82,7 +84,7 @@ class World:
 
     def ask(self, command, may_crash=False):
         outcome = self.machine.decide(ShareRequest("g", command), 0, self.clock.moment())
-        if may_crash and self.random.random() < 0.05:
+        if may_crash and self.random.random() < self.crash_odds:
             return self.crash()
         self.commit(outcome)
         ((_, reply),) = outcome.replies
@@ -276,7 +278,9 @@ class World:
             step = self.random.choice(rare + [self.join, self.produce, self.acknowledge, self.acquire] * 4)
             step(self.random.choice("abc"))
         self.join("a")
-        for _ in range(2000):
+        for number in range(2000):
+            if number == DRAIN_ROUNDS_WITH_CRASHES:
+                self.crash_odds = 0  # Each crash begins the locks anew, so a dead worker's might never end.
             group = self.machine.share_groups["g"]
             if group.windows[PLACE].start >= self.end and not group.waiting:
                 break
@@ -656,6 +660,14 @@ def test_late_finish_never_meets_a_dead_letter_in_random_histories():
     for seed in SEEDS:
         print("seed", seed)
         SlowJobWorld(seed).run()
+
+
+@pytest.mark.medium
+def test_jobs_of_a_dead_worker_finish_once_the_coordinator_stops_crashing():
+    """In this history, crashes follow each other faster than a worker's lock expires."""
+    world = SlowJobWorld(655358355)
+    world.run()
+    assert world.crash_odds == 0, "the history no longer outlasts the crashes"
 
 
 def even_of_dead_letters(before, after, terms, keep=delivery.keep_expired_locks):
