@@ -52,10 +52,9 @@ class SetSteps(Administrator):
 
     def apply_during(self, absence, user, *, prune):
         """A set grants a role. While the user is away, its files first keep the member, and then drop it."""
-        name, role = (
-            self.pick(SETS),
-            self.pick(role for role in BUILT_IN if (role, f"user:{user}") not in self.model.grants),
-        )
+        stored = self.model.grants | self.model.suspended_grants
+        name = self.pick(SETS)
+        role = self.pick(role for role in BUILT_IN if (role, f"user:{user}") not in stored)
         self.require(not self._has_role_by_file(role, user))
         grant, shown = Grant(role, f"user:{user}"), f"user:{user} of {role}"
         self._apply(name, {role: None, grant: None}, prune=False)

@@ -150,6 +150,8 @@ class Model:
         """The same for the roles file."""
         self.suspended: dict[str, set[str]] = {}
         """For each role that was deleted from its file, the members that commands had given it."""
+        self.suspended_grants: set[tuple[str, str]] = set()
+        """The grants of users who were deleted from their file. No history outlasts the grace period."""
         self.acls: set[Rule] = set()
         self.policies: set[Rule] = set()
         self.credentials: list[Credential] = []
@@ -176,18 +178,32 @@ class Model:
 
     def add_user(self, name, user):
         self.users[name] = user
+        if not user.in_file:
+            self._revoke_suspended(f"user:{name}")
         for credential in self.owned_by(name):
             credential.local = not credential.of_directory
 
     def delete_user(self, name):
         """ACLs, policies and the roles file still name it."""
-        del self.users[name]
-        for members in self.suspended.values():
-            members.discard(f"user:{name}")
+        if self.users.pop(name).in_file:
+            self.suspended_grants |= {grant for grant in self.grants if grant[1] == f"user:{name}"}
+        else:
+            self._revoke_suspended(f"user:{name}")
         for rights in (self, self.second):
             rights.grants = {(role, member) for role, member in rights.grants if member != f"user:{name}"}
         for credential in self.owned_by(name):
             credential.ended |= credential.kind != "directory"
+
+    def _revoke_suspended(self, member):
+        self.suspended_grants = {grant for grant in self.suspended_grants if grant[1] != member}
+        for members in self.suspended.values():
+            members.discard(member)
+
+    def grant(self, role, member):
+        """It replaces a suspended membership, which was that of an earlier user or role."""
+        self.suspended_grants.discard((role, member))
+        self.suspended.get(role, set()).discard(member)
+        self.grants.add((role, member))
 
     def put_in_directory(self, name, groups):
         """Adds, enables or moves a user."""
@@ -217,11 +233,13 @@ class Model:
 
     def delete_role(self, name):
         del self.roles[name]
-        members = self.suspended.pop(name, set()) | {member for role, member in self.grants if role == name}
+        ended = {grant for grant in self.grants | self.suspended_grants if grant[0] == name}
+        members = self.suspended.pop(name, set()) | {member for _, member in ended}
         if name in self.file_roles:
             self.suspended[name] = members
         self.file_roles.discard(name)
-        self.grants = {(role, member) for role, member in self.grants if role != name}
+        self.grants = self.grants - ended
+        self.suspended_grants -= ended
 
     def is_revoked(self, credential):
         return any(credential in hit for hit in (self.revocations | self.denied_lines).values())
@@ -284,7 +302,8 @@ class Model:
         paused = {role for role, member in self.grants if member in principals and role not in self.roles}
         deleted = {role for role, members in self.suspended.items() if members & principals}
         stored = self.roles.keys() - self.file_roles
-        return {f"role:{role}" for role in paused | (deleted - stored)}
+        inherited = {role for role, member in self.suspended_grants if member in principals}
+        return {f"role:{role}" for role in paused | (deleted - stored) | inherited}
 
     def _verdict(self, name, groups, operation, resource, with_suspended):
         if name in self.super_users and operation != "erase":

@@ -66,7 +66,7 @@ class RoleSteps(Administrator):
             self.grant(role, member)
 
     def grant(self, role, member):
-        self.model.grants.add((role, member))
+        self.model.grant(role, member)
         self._change_members("grant", role, member)
 
     @step(2)

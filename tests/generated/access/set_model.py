@@ -28,10 +28,18 @@ class SetModel:
         self.owners = {}
         self._listed = {name: {} for name in SETS}
         """What each set's last files had, but for what it owned."""
+        self._suspended = set()
+        """The model's suspended grants at the last `forget_deleted`."""
 
     def forget_deleted(self):
-        """Whoever deletes a resource ends its ownership."""
-        self.owners = {resource: name for resource, name in self.owners.items() if self._exists(resource)}
+        """Whoever deletes a resource ends its ownership. So does a grant that replaces a suspended one."""
+        revoked = self._suspended - self._model.suspended_grants
+        self._suspended = set(self._model.suspended_grants)
+        self.owners = {
+            resource: name
+            for resource, name in self.owners.items()
+            if self._exists(resource) and resource not in revoked
+        }
 
     def is_contested(self, name, files):
         other = other_set(name)
@@ -58,7 +66,8 @@ class SetModel:
 
     def _exists(self, resource):
         model = self._model
-        return resource in model.acls or resource in model.grants or resource in model.roles
+        stored = (model.acls, model.grants, model.suspended_grants, model.roles)
+        return any(resource in each for each in stored)
 
     def _put(self, resource, permissions):
         if isinstance(resource, Rule):
@@ -74,3 +83,4 @@ class SetModel:
         else:
             self._model.acls.discard(resource)
             self._model.grants.discard(resource)
+            self._model.suspended_grants.discard(resource)
