@@ -33,7 +33,14 @@ from tests.shipped.broker import ADMIN, ShippedBroker
 from tests.shipped.cluster import ShippedCluster
 from tests.shipped.command import RIVVEN, execute
 from tests.shipped.connection import Account
-from tests.shipped.earlier import EIGHTH_RELEASE, RELEASED, SEVENTH_RELEASE, SIXTH_RELEASE, program_of
+from tests.shipped.earlier import (
+    EIGHTH_RELEASE,
+    NINTH_RELEASE,
+    RELEASED,
+    SEVENTH_RELEASE,
+    SIXTH_RELEASE,
+    program_of,
+)
 from tests.shipped.tenants import api_of
 from tests.shipped.wal import WIDE, make_live
 
@@ -59,7 +66,8 @@ class Release(NamedTuple):
         return self.level >= 11
 
 
-PREVIOUS = Release(RELEASED, "0.9.0", level=11)
+PREVIOUS = Release(RELEASED, "0.9.1", level=11)
+NINTH = Release(NINTH_RELEASE, "0.9.0", level=11)
 EIGHTH = Release(EIGHTH_RELEASE, "0.8.0", level=11)
 SEVENTH = Release(SEVENTH_RELEASE, "0.7.0", level=11)
 SIXTH = Release(SIXTH_RELEASE, "0.6.0", level=10)
@@ -288,6 +296,8 @@ def count_wide_records(client: AnyNode) -> list[int]:
         pytest.param(
             PREVIOUS, 3, False, id="cluster-plain", marks=[pytest.mark.cluster, pytest.mark.nightly]
         ),
+        pytest.param(NINTH, 1, False, id="0.9.0-single", marks=pytest.mark.nightly),
+        pytest.param(NINTH, 3, True, id="0.9.0-cluster", marks=[pytest.mark.cluster, pytest.mark.nightly]),
         pytest.param(EIGHTH, 1, False, id="0.8.0-single", marks=pytest.mark.nightly),
         pytest.param(EIGHTH, 3, True, id="0.8.0-cluster", marks=[pytest.mark.cluster, pytest.mark.nightly]),
         pytest.param(SEVENTH, 1, False, id="0.7.0-single", marks=pytest.mark.nightly),

@@ -9,8 +9,10 @@ from pathlib import Path
 
 import pytest
 
-RELEASED = "947db6ea"
-"""0.9.0, which knows cluster level 11."""
+RELEASED = "172bf0f2"
+"""0.9.1, which knows cluster level 11."""
+NINTH_RELEASE = "947db6ea"
+"""0.9.0, which also knows cluster level 11: a CRL revokes no token."""
 EIGHTH_RELEASE = "1cd84a0e"
 """0.8.0, which also knows cluster level 11: no upload history, shared suspensions or times in cursors."""
 SEVENTH_RELEASE = "409de0c4"

@@ -1,4 +1,4 @@
-# What programs and people rely on, as released with 947db6ea: an entry may join, none may leave.
+# What programs and people rely on, as released with 172bf0f2: an entry may join, none may leave.
 
 commands:
   rivven: --admin-url --bootstrap-server --command-config --namespace --profile --tenant --timeout --version
@@ -1008,7 +1008,7 @@ answers:
   ExpiryReport: items now_ms unknown
   ExplainAnswer: >-
     action address allowed deny_only_groups disabled groups groups_unknown operations principal realm
-    refused_by_provider resource roles scope
+    refused_by_provider resource roles scope suspended_roles
   ExportInfo: created_ms to topic unheard_nodes unmask
   ExposedToken: id kind tenant
   ExposedTokens: items next
@@ -1016,7 +1016,7 @@ answers:
   FindingInfo: file line reason
   GainedAccess: gain principal
   GoneOffsets: cause first_offset last_offset message partition topic
-  GrantInfo: allows holder kind name namespace source
+  GrantInfo: allows holder kind name namespace source suspended
   GroupDetails: coordinator group jobs kind members offsets state
   GroupLag: causes group lag partitions unchecked
   GroupMember: client host member partitions
@@ -1062,7 +1062,7 @@ answers:
   MarkInfo: name revision set state
   MarkStepDone: revision
   MaskedColumns: fields headers key texts
-  MemberInfo: member source where
+  MemberInfo: member source suspended where
   MirrorPartitionInfo: end gaps lag leader partition problem source_end stopped topic
   MoveInfo: finished nodes
   NameDigest: name_digest
@@ -1148,7 +1148,7 @@ answers:
   SharedSecretOutcome: cost name next problem risk state
   ShowAnswer: >-
     complete deny_only_groups disabled effects groups groups_unknown left_out namespaces not_listed principal
-    realm refused_by_provider roles scope
+    realm refused_by_provider roles scope suspended_roles
   SigningKeyInfo: generation kid unheard_nodes
   SourceAccessInfo: acls quotas warnings
   SourceInfo: >-
@@ -1171,7 +1171,7 @@ answers:
   TokenInfo: >-
     allowed_cidrs creator derived_from expires_at_ms id issued_at_ms last_used_at_ms last_used_from
     max_expires_at_ms may_escape_denials name namespace old_secret_until_ms owner owner_groups refused
-    renewers revoked_at_ms scope state unheard_nodes version
+    renewers revoked_at_ms scope state suspended unheard_nodes version
   TokenSecret: info kafka_password owner_warning token unheard_nodes warning
   TopicDescription: exported_to internal mirror name partitions records replication_factor settings size_bytes
   TopicKeysInfo: >-

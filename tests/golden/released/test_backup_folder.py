@@ -11,11 +11,18 @@ from tests.golden.released.backup_folder import configured
 from tests.golden.released.sites import HERE
 from tests.shipped.broker import ADMIN, unpack
 from tests.shipped.connection import Account
-from tests.shipped.earlier import EIGHTH_RELEASE, RELEASED
+from tests.shipped.earlier import EIGHTH_RELEASE, NINTH_RELEASE, RELEASED
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("commit", [RELEASED, pytest.param(EIGHTH_RELEASE, marks=pytest.mark.nightly)])
+@pytest.mark.parametrize(
+    "commit",
+    [
+        RELEASED,
+        pytest.param(NINTH_RELEASE, marks=pytest.mark.nightly),
+        pytest.param(EIGHTH_RELEASE, marks=pytest.mark.nightly),
+    ],
+)
 def test_node_is_restored_from_the_backup_folder_of_a_release_and_backs_up_to_it(tmp_path, commit):
     with tarfile.open(HERE / f"{commit}-backup-folder.tar.xz") as archive:
         unpack(archive, tmp_path)

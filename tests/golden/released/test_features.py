@@ -19,6 +19,7 @@ from tests.shipped.earlier import (
     EIGHTH_RELEASE,
     FIFTH_RELEASE,
     FOURTH_RELEASE,
+    NINTH_RELEASE,
     RELEASED,
     SEVENTH_RELEASE,
     SIXTH_RELEASE,
@@ -33,6 +34,7 @@ pytestmark = [pytest.mark.cluster, pytest.mark.slow, pytest.mark.timeout(400)]
 @pytest.fixture(
     params=[
         RELEASED,
+        pytest.param(NINTH_RELEASE, marks=pytest.mark.nightly),
         pytest.param(EIGHTH_RELEASE, marks=pytest.mark.nightly),
         pytest.param(SEVENTH_RELEASE, marks=pytest.mark.nightly),
         pytest.param(SIXTH_RELEASE, marks=pytest.mark.nightly),

@@ -10,7 +10,14 @@ from rivven.log.files import OsFiles
 from rivven.log.offline.dump import dump_segment
 from tests.conformance.client import Client
 from tests.golden.released.logged import FIRST_WRITER, KINDS, PROTOCOL, TOPIC, VALUES, is_logged, restored
-from tests.shipped.earlier import EIGHTH_RELEASE, FIFTH_RELEASE, RELEASED, SEVENTH_RELEASE, SIXTH_RELEASE
+from tests.shipped.earlier import (
+    EIGHTH_RELEASE,
+    FIFTH_RELEASE,
+    NINTH_RELEASE,
+    RELEASED,
+    SEVENTH_RELEASE,
+    SIXTH_RELEASE,
+)
 
 
 @pytest.mark.slow
@@ -18,6 +25,7 @@ from tests.shipped.earlier import EIGHTH_RELEASE, FIFTH_RELEASE, RELEASED, SEVEN
     "commit",
     [
         RELEASED,
+        pytest.param(NINTH_RELEASE, marks=pytest.mark.nightly),
         pytest.param(EIGHTH_RELEASE, marks=pytest.mark.nightly),
         pytest.param(SEVENTH_RELEASE, marks=pytest.mark.nightly),
         pytest.param(SIXTH_RELEASE, marks=pytest.mark.nightly),
@@ -41,7 +49,14 @@ def test_broker_replays_a_released_versions_wal_and_serves_records_missing_from_
 @pytest.mark.parametrize("kind", KINDS)
 @pytest.mark.parametrize(
     ("commit", "version"),
-    [(FIFTH_RELEASE, 1), (SIXTH_RELEASE, 2), (SEVENTH_RELEASE, 2), (EIGHTH_RELEASE, 2), (RELEASED, 2)],
+    [
+        (FIFTH_RELEASE, 1),
+        (SIXTH_RELEASE, 2),
+        (SEVENTH_RELEASE, 2),
+        (EIGHTH_RELEASE, 2),
+        (NINTH_RELEASE, 2),
+        (RELEASED, 2),
+    ],
 )
 def test_released_wal_frames_can_be_read_by_the_documented_format_alone(commit, version, kind, tmp_path):
     data = restored(commit, kind, tmp_path).data

@@ -20,6 +20,7 @@ from tests.shipped.earlier import (
     EIGHTH_RELEASE,
     FIFTH_RELEASE,
     FOURTH_RELEASE,
+    NINTH_RELEASE,
     RELEASED,
     SECOND_RELEASE,
     SEVENTH_RELEASE,
@@ -40,6 +41,7 @@ ARCHIVES = [
     )
     for commit in (
         RELEASED,
+        NINTH_RELEASE,
         EIGHTH_RELEASE,
         SEVENTH_RELEASE,
         SIXTH_RELEASE,
