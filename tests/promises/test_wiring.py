@@ -2,6 +2,7 @@
 
 import asyncio
 import errno
+from contextlib import contextmanager
 from types import SimpleNamespace
 
 import pytest
@@ -9,16 +10,20 @@ import pytest
 from rivven.api.permissions import Self_
 from rivven.app.broker import Broker
 from rivven.cluster.metadata.audit_trail_hashes import AuditHeads
-from rivven.cluster.metadata.commands import CreateAcls
+from rivven.cluster.metadata.commands import CreateAcls, StoreScram
 from rivven.cluster.metadata.image import ImageReplaced
+from rivven.cluster.metadata.tenants.idp_issuers import DeleteIssuer, IdpIssuer, PutIssuer
 from rivven.cluster.metadata.tenants.realms import CreateNamespace, CreateTenant, DropRealm, Tenant
+from rivven.cluster.metadata.users import AlterUser
 from rivven.config.load import load
 from rivven.errors import InvalidConfig
 from rivven.features.bridges.node_calls import BridgeNodes
+from rivven.features.tenants.issuers import TenantIssuers
 from rivven.rights.authorizer import Action, Subject
 from rivven.types import AclBinding, Operation, PatternType, Permission, Principal, ResourceType
 from tests.conformance.encrypted import encryption
 from tests.shipped.broker import ShippedBroker
+from tests.unit.cluster.metadata.token_world import issue
 from tests.unit.waiting import until
 
 READ, TOPIC, HOST = Operation.READ, ResourceType.TOPIC, "127.0.0.1"
@@ -136,19 +141,84 @@ def test_bridge_owns_only_the_copied_groups_of_its_namespace(s, run):
     assert [nodes.is_in_namespace(bridge, f"{each}jobs") for each in (own, other, "")] == [True, False, False]
 
 
+@contextmanager
+def learned_from_a_snapshot(s):
+    """The listeners hear of no commit meanwhile. A snapshot has no event for what has gone."""
+    runner = s.metadata._runner
+    listeners, runner.on_commit[:] = list(runner.on_commit), []
+    try:
+        yield
+    finally:
+        runner.on_commit[:] = listeners
+    for listener in listeners:
+        listener((ImageReplaced(),))
+
+
+async def new_user(s, name, **settings):
+    verifiers = s.authentication.users._store.find("admin").verifiers
+    await s.metadata.submit(StoreScram(name, verifiers, new=True, **settings))
+    return Principal("User", name)
+
+
 def test_installed_snapshot_ends_cached_rights_and_deleted_tenants(s, run):
     async def scenario():
         acme, zeta = await new_namespace(s, "acme"), await new_namespace(s, "zeta")
         await acme.metadata.submit(acl(Permission.ALLOW))
         assert await bob_reads(acme)
-        runner = s.metadata._runner
-        listeners, runner.on_commit[:] = list(runner.on_commit), []
-        await acme.metadata.submit(acl(Permission.DENY))
-        await s.metadata.submit(DropRealm("zeta", zeta.tenant.number))
-        runner.on_commit[:] = listeners
-        for listener in listeners:
-            listener((ImageReplaced(),))  # A snapshot has no event for what has gone.
+        with learned_from_a_snapshot(s):
+            await acme.metadata.submit(acl(Permission.DENY))
+            await s.metadata.submit(DropRealm("zeta", zeta.tenant.number))
         assert not await bob_reads(acme)
         assert s.realms.of("zeta/prod") is None
+
+    run(scenario())
+
+
+def test_installed_snapshot_ends_the_rights_of_a_former_super_user(s, run):
+    async def scenario():
+        boss = Subject(await new_user(s, "boss", super_user=True), HOST)
+        await s.metadata.submit(acl(Permission.DENY))  # The topic has an ACL, so it is not open to everyone.
+        assert s.chain.decide(boss, Action(READ, TOPIC, "orders")).allowed
+        with learned_from_a_snapshot(s):
+            await s.metadata.submit(AlterUser("boss", demote=True))
+        assert not s.chain.decide(boss, Action(READ, TOPIC, "orders")).allowed
+
+    run(scenario())
+
+
+def test_installed_snapshot_revokes_the_tokens_of_a_disabled_user(s, run):
+    async def scenario():
+        owner = await new_user(s, "leaver")
+        await s.metadata.submit(issue("of-leaver", owner=owner, creator=owner, local_owner=True))
+        with learned_from_a_snapshot(s):
+            await s.metadata.submit(AlterUser("leaver", enabled=False))
+        assert s.tokens.owners.find("of-leaver").revoked_at_ms is not None
+
+    run(scenario())
+
+
+def test_installed_snapshot_has_the_sessions_checked_again(s, run, monkeypatch):
+    async def scenario():
+        rechecks = s.sessions.recheck_soon.__self__  # Alone, because a tenant's listener asks for one too.
+        await until(lambda: rechecks._next is None)
+        checked = []
+        monkeypatch.setattr(s.sessions, "recheck", lambda some: checked.append(some) or 0)
+        rechecks._on_metadata_commit((ImageReplaced(),))
+        await until(lambda: checked)
+        assert checked
+
+    run(scenario())
+
+
+def test_installed_snapshot_ends_the_trust_in_a_tenants_deleted_identity_provider(s, run):
+    async def scenario():
+        tenant = (await new_namespace(s, "federated")).tenant
+        issuer = IdpIssuer("https://idp.example.com", ("rivven",), groups_claim="groups")
+        await tenant.metadata.submit(PutIssuer(issuer))
+        trusted = tenant.parts[TenantIssuers].issuers
+        assert trusted.distrust_reason(issuer.issuer) is None
+        with learned_from_a_snapshot(s):
+            await tenant.metadata.submit(DeleteIssuer(issuer.issuer))
+        assert trusted.distrust_reason(issuer.issuer)
 
     run(scenario())

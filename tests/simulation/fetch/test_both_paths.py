@@ -447,8 +447,10 @@ async def run_history(seed):
     return history.seen
 
 
-@pytest.mark.medium
-@pytest.mark.parametrize("seed", [pytest.param(n, marks=[pytest.mark.slow] * (n > 1)) for n in SEEDS])
+@pytest.mark.parametrize(
+    "seed",
+    [pytest.param(n, marks=[pytest.mark.medium] * (n > 0) + [pytest.mark.slow] * (n > 1)) for n in SEEDS],
+)
 async def test_fast_and_general_path_give_the_same_answers_and_effects(seed, caplog):
     seen = await run_history(seed)
     assert "unexpected error" not in caplog.text

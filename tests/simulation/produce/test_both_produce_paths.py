@@ -281,7 +281,6 @@ async def run_history(seed):
     return seen + Counter(fast=fast.took("fast"), general=fast.took("general"))
 
 
-@pytest.mark.medium
 @pytest.mark.parametrize("seed", [pytest.param(n, marks=[pytest.mark.slow] * (n > 0)) for n in SEEDS])
 async def test_fast_and_general_produce_give_the_same_answers_effects_and_files(seed):
     seen = await run_history(seed)

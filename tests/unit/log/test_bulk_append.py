@@ -144,8 +144,7 @@ def discount_discarded_seals(monkeypatch):
     monkeypatch.setattr(AppendPass, "_leave_from", leaving)
 
 
-@pytest.mark.medium
-@pytest.mark.parametrize("seed", SEEDS)
+@pytest.mark.parametrize("seed", [pytest.param(n, marks=[pytest.mark.medium] * (n > 0)) for n in SEEDS])
 def test_append_pass_and_general_path_leave_equal_outcomes_files_and_state(seed, monkeypatch):
     discount_discarded_seals(monkeypatch)
     for module in ("bulk_append", "writer", "write_queue"):

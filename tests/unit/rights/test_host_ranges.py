@@ -39,6 +39,24 @@ def test_range_covers_exactly_its_addresses(host, inside, outside):
     assert not index.matching(["User:a"], outside, ResourceType.TOPIC, "t")
 
 
+@pytest.mark.parametrize("added", ["together", "one by one", "in reverse"])
+def test_address_meets_the_denial_of_each_range_around_it(added):
+    around = [denial(host) for host in ("0.0.0.0/0", "10.0.0.0/8", "10.1.0.0/16", "10.1.2.3", "*")]
+    rules = [*around, denial("10.2.0.0/16"), denial("10.1.3.0/24"), denial("::/0")]
+    index = AclIndex(rules if added == "together" else [])
+    for rule in {"together": [], "one by one": rules, "in reverse": rules[::-1]}[added]:
+        index.add([rule])
+
+    def met():
+        return set(index.matching(["User:a"], "10.1.2.3", ResourceType.TOPIC, "t"))
+
+    index.remove(rules[-3:-2])  # Another range has the same length.
+    while around:
+        assert met() == set(around)
+        index.remove([around.pop(0)])
+    assert not met()
+
+
 def test_range_is_refused_while_a_node_could_ignore_it():
     machine = MetadataMachine(EffectiveBrokerConfigs(1, {}))
     nodes = machine.image.nodes
