@@ -16,6 +16,7 @@ from urllib.parse import urlencode, urlsplit, urlunsplit
 from rivven_client.failures import ClientFailed, FailureKind
 from rivven_client.profile import FILE_BYTES_MAX, Profile
 from rivven_client.token_file import read_jwt
+from rivven_shared.tls_sockets import isolate_failures
 
 SOURCES_KEPT = 64
 _PROVIDER = ("token.endpoint.url", "client.id", "client.secret", "scope")
@@ -65,6 +66,7 @@ def _request_jwt(
         if parts.scheme != "http":
             context = ssl.create_default_context(cafile=authority[0], cadata=authority[1])
             context.verify_flags &= ~ssl.VerifyFlags.VERIFY_X509_STRICT
+            isolate_failures(context)
             connection = http.client.HTTPSConnection(parts.netloc, timeout=timeout_s, context=context)
         with closing(connection):
             connection.request(

@@ -15,6 +15,8 @@ from datetime import UTC, datetime
 from pathlib import Path
 from typing import Any
 
+from rivven_shared.tls_sockets import isolate_failures
+
 
 @dataclass(frozen=True, slots=True)
 class Shown:
@@ -32,6 +34,7 @@ def tls_context(settings: Mapping[str, str]) -> ssl.SSLContext:
     context = ssl.create_default_context(
         cafile=settings.get("ssl.ca.location"), cadata=settings.get("ssl.ca.pem")
     )
+    isolate_failures(context)
     context.check_hostname = settings.get("ssl.endpoint.identification.algorithm", "https") != "none"
     # Newer Pythons refuse authorities that librdkafka takes.
     context.verify_flags &= ~ssl.VerifyFlags.VERIFY_X509_STRICT

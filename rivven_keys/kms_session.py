@@ -15,6 +15,7 @@ from typing import Any, Final
 from rivven_keys.provider import KeyRefused, ProviderUnavailable
 from rivven_keys.settings import KmsSettings
 from rivven_shared.extras import importing
+from rivven_shared.tls_sockets import forget_errors
 
 with importing("aws"):
     import boto3
@@ -79,7 +80,7 @@ def credentials_version(config: KmsSettings, files: list[str]) -> int:
 def open_session(config: KmsSettings) -> Any:
     """Use the configured credentials or the SDK's own chain, and assume the role if there is one."""
     _use_gevent_ssl()
-    core = botocore.session.Session()
+    core = _new_session()
     if config.access_key_id is not None and config.secret_access_key is not None:
         try:
             core.set_credentials(config.access_key_id.reveal(), config.secret_access_key.reveal())
@@ -87,9 +88,17 @@ def open_session(config: KmsSettings) -> Any:
             raise KeyRefused(f"kms: {error}") from None
     if config.role_arn is None:
         return boto3.Session(botocore_session=core)
-    role = botocore.session.Session()
+    role = _new_session()
     role.register_component("credential_provider", CredentialResolver([_AssumedRole(core, config)]))
     return boto3.Session(botocore_session=role)
+
+
+def _new_session() -> Any:
+    """The SDK makes its own TLS contexts, so its failures are isolated around each attempt of a request."""
+    session = botocore.session.Session()
+    for event in ("before-send", "response-received"):
+        session.register(event, lambda **_: forget_errors())
+    return session
 
 
 def _use_gevent_ssl() -> None:

@@ -5,6 +5,8 @@ from __future__ import annotations
 import ssl
 from pathlib import Path
 
+from rivven_shared.tls_sockets import isolate_failures
+
 CIPHERS_TLS_1_2 = "ECDHE+AESGCM:ECDHE+CHACHA20"
 """Every forward-secret AEAD suite. TLS 1.3 suites are all acceptable and not affected by this list."""
 
@@ -23,4 +25,5 @@ def client_context(ca_path: Path | str | None = None, ca_pem: str | None = None)
     context.verify_flags |= ssl.VerifyFlags.VERIFY_X509_PARTIAL_CHAIN
     context.minimum_version = ssl.TLSVersion.TLSv1_2
     context.set_ciphers(f"{CIPHERS_TLS_1_2}:{SECURITY_LEVEL}")
+    isolate_failures(context)
     return context

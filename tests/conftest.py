@@ -10,6 +10,7 @@ import gc
 import importlib.util
 import os
 import shutil
+import ssl
 import threading
 from collections.abc import Iterator
 from pathlib import Path
@@ -18,6 +19,7 @@ from typing import Any
 import pytest
 from hypothesis import settings
 
+from rivven_shared.tls_sockets import isolated
 from tests import isolation, leaks, long_files, skips
 from tests.effort import SHARE
 from tests.heap import freeze_heap, warn_of_garbage
@@ -88,6 +90,7 @@ def pytest_configure(config: pytest.Config) -> None:
     settings.register_profile("shared", deadline=None, derandomize=fixed, max_examples=examples)
     settings.load_profile("shared")
     config.stash[_STDERR] = os.dup(2)  # Nothing captures it yet.
+    ssl.SSLContext.sslsocket_class = isolated(ssl.SSLSocket)  # Many tests write to a closed connection.
     config.pluginmanager.register(leaks)  # pytest calls no hook of this file for a session fixture.
     config.pluginmanager.register(isolation)
     config.pluginmanager.register(skips)

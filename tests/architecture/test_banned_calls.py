@@ -220,6 +220,7 @@ RULES = (
             "rivven_shared.tls": "is the place for clients of other servers",
             "rivven.server.transport": "makes none, and only asks a given one whether it is a client's",
             "rivven.server.rustls": "makes none, and only asks a given one whether it is a client's",
+            "rivven_shared.tls_sockets": "empties OpenSSL's queue of errors, for no connection",
             "rivven.tls.files": "a parser of certificates, for no connection",
             "rivven.ldap.transport": "a plug-in imports only rivven.plugins; directories need more suites",
             "rivven.tls.config_verification": "asks OpenSSL what a client would say, for no connection",

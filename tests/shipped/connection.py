@@ -8,6 +8,7 @@ from pathlib import Path
 from typing import Any
 
 from rivven_client import TLS, Profile
+from rivven_shared.tls_sockets import isolate_failures
 from tests.shipped.client_certificates import ClientFiles
 
 
@@ -125,6 +126,7 @@ class Connection:
     def ssl_context(self) -> ssl.SSLContext:
         """For clients that take one, and for bare sockets."""
         context = ssl.create_default_context(cafile=str(self.ca))
+        isolate_failures(context)
         if self.client is not None:
             context.load_cert_chain(self.client.certificate, self.client.key)
         return context
