@@ -9,6 +9,7 @@ from __future__ import annotations
 import contextlib
 import functools
 import itertools
+import os
 import secrets
 import socket
 import ssl
@@ -60,8 +61,20 @@ def _context(connection: Connection) -> ssl.SSLContext:
     return context
 
 
+def _running_test() -> str:
+    return os.environ.get("PYTEST_CURRENT_TEST", "").rpartition(" (")[0]
+
+
 class Wire:
-    """One connection. `account=None` on the connection means no login is attempted."""
+    """One connection. `account=None` on the connection means no login is attempted.
+
+    After a failure it sends no more requests, because each could get the answer to the one before. They raise
+    that failure again. A later test that shares the connection gets a new one, with the same login.
+    """
+
+    _failure: BaseException | None = None
+    _failed_in = ""
+    _opened_with: tuple[Connection, bool, int | None, ssl.SSLContext | None] | None = None
 
     def __init__(
         self,
@@ -70,6 +83,13 @@ class Wire:
         login: bool = True,
         receive_buffer: int | None = None,
         context: ssl.SSLContext | None = None,
+    ) -> None:
+        self._open(connection, login, receive_buffer, context)
+        if login:  # Otherwise only the test knows how to bring a connection into the same state.
+            self._opened_with = connection, login, receive_buffer, context
+
+    def _open(
+        self, connection: Connection, login: bool, receive_buffer: int | None, context: ssl.SSLContext | None
     ) -> None:
         host, _, port = connection.bootstrap.rpartition(":")
         self.sock: socket.socket = socket.socket(socket.AF_INET6 if "[" in host else socket.AF_INET)
@@ -105,6 +125,23 @@ class Wire:
         with contextlib.suppress(OSError):
             self.sock.close()
 
+    def _fail(self, error: BaseException) -> BaseException:
+        self._failure, self._failed_in = error, _running_test()
+        return error
+
+    def _replace_if_failed(self) -> None:
+        if self._failure is None:
+            return
+        if self._opened_with is None or self._failed_in == _running_test():
+            raise self._failure
+        self.close()
+        self._failure = None
+        try:
+            self._open(*self._opened_with)
+        except BaseException as error:
+            self._fail(error)
+            raise
+
     # -- bytes -----------------------------------------------------------------------------------------------
 
     def send_raw(self, data: bytes) -> None:
@@ -112,7 +149,7 @@ class Wire:
         try:
             self.sock.sendall(data)
         except (ConnectionError, ssl.SSLError) as error:
-            raise Closed(str(error)) from None
+            raise self._fail(Closed(str(error))) from None
 
     def receive_frame(self, timeout: float = TIMEOUT_S) -> bytes:
         """One answer without its size. Raises Closed, or TimeoutError."""
@@ -126,9 +163,9 @@ class Wire:
             try:
                 received = self.sock.recv_into(view[filled:])
             except (ConnectionError, ssl.SSLEOFError, ssl.SSLZeroReturnError) as error:
-                raise Closed(str(error)) from None
+                raise self._fail(Closed(str(error))) from None
             if received == 0:
-                raise Closed("end of stream")
+                raise self._fail(Closed("end of stream"))
             filled += received
         return bytes(data)
 
@@ -146,6 +183,7 @@ class Wire:
 
     def send(self, api: int, version: int, request: Any) -> int:
         """Send one request; returns its correlation id."""
+        self._replace_if_failed()
         correlation = next(_correlations)
         self.send_raw(frame(api, version, request, correlation))
         return correlation
@@ -154,12 +192,18 @@ class Wire:
         """The answer that must come next."""
         data = self.receive_frame(timeout)
         found, position = parse_response_header(api, version, data)
-        assert found == correlation, f"answer {found} came instead of {correlation}"
+        if found != correlation:
+            raise self._fail(AssertionError(f"answer {found} came instead of {correlation}"))
         return parse_response(api, version, data, position)
 
     def call(self, api: int, version: int, request: Any, timeout: float = TIMEOUT_S) -> Any:
         """One request and its answer."""
-        return self.receive(api, version, self.send(api, version, request), timeout)
+        correlation = self.send(api, version, request)
+        try:
+            return self.receive(api, version, correlation, timeout)
+        except BaseException as error:  # Also the test's time-out leaves the answer outstanding.
+            self._fail(error)
+            raise
 
     # -- authentication --------------------------------------------------------------------------------------
 
