@@ -3,7 +3,7 @@
 What OpenSSL refuses by default and what the `ssl` module checks differs between versions, and so does the
 bytecode that a consumer reads. So one version does not stand for the others. Each gets a virtual environment
 of its own under `.venv/pythons`. Runs on the machine's Python and uses the standard library only. Arguments
-like `3.13` choose among the versions.
+like `3.13` choose among the versions. `--is-newest` only checks the Python that runs it.
 """
 
 from __future__ import annotations
@@ -11,11 +11,14 @@ from __future__ import annotations
 import glob
 import os
 import shutil
+import ssl
 import subprocess
 import sys
 
 ROOT = os.path.dirname(os.path.dirname(os.path.abspath(__file__)))
 SUPPORTED = ((3, 11), (3, 12), (3, 13), (3, 14))
+# From this version on, OpenSSL keeps the error of a failed write: see rivven_shared/tls_sockets.py.
+NEW_OPENSSL = (3, 4)
 # Where version managers keep interpreters that are not on the path.
 ELSEWHERE = (
     os.path.join(os.environ.get("PYENV_ROOT", "~/.pyenv"), "versions/%d.%d.*/bin/python3"),
@@ -51,6 +54,15 @@ def tests() -> list[str]:
     return sorted(path for path in found if any(word in path for word in ABOUT + ENDINGS))
 
 
+def check_newest() -> int:
+    """0 if this is the newest supported Python, and it has a new OpenSSL."""
+    if sys.version_info[:2] == SUPPORTED[-1] and ssl.OPENSSL_VERSION_INFO >= NEW_OPENSSL:
+        return 0
+    wanted = "Python %d.%d with OpenSSL %d.%d or later" % (*SUPPORTED[-1], *NEW_OPENSSL)
+    print(f"rivven: this needs {wanted}, not {sys.version.split()[0]} with {ssl.OPENSSL_VERSION}")
+    return 1
+
+
 def main() -> int:
     """0 if the tests pass with each Python there is; with none besides this one that is said, and 0."""
     outcomes: dict[str, str] = {}
@@ -83,4 +95,4 @@ def main() -> int:
 
 
 if __name__ == "__main__":
-    sys.exit(main())
+    sys.exit(check_newest() if sys.argv[1:] == ["--is-newest"] else main())

@@ -66,3 +66,23 @@ jobs:
           init-shell: none
       - run: micromamba create --yes --prefix /opt/python --override-channels --channel conda-forge python=${{ matrix.python }}
       - run: PATH=$PATH:/opt/python/bin .ci/run pythons
+
+  # All of `make test`, as on a current machine. Debian 12 has OpenSSL 3.0.
+  newest:
+    runs-on: ubuntu-24.04
+    timeout-minutes: 120
+    container:
+      image: python:3.11-bookworm
+      options: --init --privileged --volume /tmp --shm-size 5g
+    steps:
+      - uses: actions/checkout@08c6903cd8c0fde910a37f88322edcfb5dd907a8 # v5.0.0
+        with:
+          fetch-depth: 0
+          persist-credentials: false
+      - run: git config --system --add safe.directory "$GITHUB_WORKSPACE"
+      - uses: mamba-org/setup-micromamba@f457c30a868e4760d3a6fcea5f25dc655b8edf39 # v3
+        with:
+          micromamba-binary-path: /usr/local/bin/micromamba
+          init-shell: none
+      - run: micromamba create --yes --prefix /opt/python --override-channels --channel conda-forge python=3.14 "openssl>=3.4"
+      - run: PATH=/opt/python/bin:$PATH .ci/run newest

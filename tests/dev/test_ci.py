@@ -35,7 +35,7 @@ def ci(tmp_path):
     for name in (".venv/bin/python", "bin/apt-get"):
         program(name)
     noted = 'echo "$*" >> calls; case "$*" in $FAILING) exit 1; esac'
-    program("bin/python3", f'if [ "$1" = tools/newcomer.py ]; then {noted}; fi')
+    program("bin/python3", f'case "$1" in tools/newcomer.py | tools/pythons.py) {noted}; esac')
     program("bin/id", "echo 1000")
     program("bin/sudo", 'echo "$*" >> installed')
     program("bin/go", 'echo "go version go${GO:-1.26.0} linux/amd64"')
@@ -182,6 +182,16 @@ def test_scheduled_workflow_runs_make_pythons_with_every_newer_python(ci):
     assert job["strategy"]["matrix"]["python"] == [f"{major}.{minor}" for major, minor in SUPPORTED[1:]]
     assert job["steps"][-1]["run"].endswith(".ci/run pythons")
     assert ci("pythons") == (0, ["pythons"])
+
+
+def test_scheduled_workflow_runs_all_of_make_test_only_with_the_newest_python_and_openssl(ci):
+    job = yaml.safe_load((ROOT / ".github/workflows/nightly.yml").read_text())["jobs"]["newest"]
+    install, run = (step["run"] for step in job["steps"][-2:])
+    assert "--prefix /opt/python " in install and "python={}.{} ".format(*SUPPORTED[-1]) in install
+    assert run == "PATH=/opt/python/bin:$PATH .ci/run newest"
+    check = "tools/pythons.py --is-newest"
+    assert ci("newest") == (0, [check, "test"])
+    assert ci("newest", failing="*--is-newest") == (1, [check])
 
 
 @pytest.mark.slow

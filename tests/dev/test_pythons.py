@@ -5,8 +5,11 @@ from __future__ import annotations
 import subprocess
 import sys
 from pathlib import Path
+from types import SimpleNamespace
 
 import pytest
+
+from tools import pythons
 
 ROOT = Path(__file__).parents[2]
 OWN = f"{sys.version_info[0]}.{sys.version_info[1]}"
@@ -59,3 +62,13 @@ def test_make_pythons_gives_each_version_its_own_environment(tmp_path: Path, cod
     assert "tests/conformance/test_tls_reload.py" in called and "test_produce" not in called
     assert "tests/generated/endings/test_endings.py" in called
     assert "tests/client/test_closing_table.py" in called
+
+
+@pytest.mark.parametrize(
+    ("python", "openssl", "code"),
+    [(pythons.SUPPORTED[-1], (3, 4, 0), 0), (pythons.SUPPORTED[-1], (3, 3, 9), 1), ((3, 11), (3, 6, 0), 1)],
+)
+def test_newest_python_counts_only_with_a_new_openssl(monkeypatch, python, openssl, code):
+    monkeypatch.setattr(pythons, "sys", SimpleNamespace(version_info=python, version=sys.version))
+    monkeypatch.setattr(pythons.ssl, "OPENSSL_VERSION_INFO", openssl)
+    assert pythons.check_newest() == code
