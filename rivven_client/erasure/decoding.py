@@ -7,13 +7,14 @@ from collections.abc import Callable, Iterator
 from contextlib import suppress
 from functools import cached_property
 from typing import Any
+from uuid import UUID
 
 from rivven_client.avro_format import Avro, whole_schema
 from rivven_client.connection import Connection
 from rivven_client.erasure.people import json_in
 from rivven_client.failures import ClientFailed, FailureKind, WrongArgument
 from rivven_client.formats.avro_resolution import named_types
-from rivven_client.formats.registry import RegistryApi, context_of
+from rivven_client.formats.registry import RegistryApi, context_of, in_context
 from rivven_client.formats.schema_ids import SchemaId, split_indexes
 from rivven_client.formats.schemas import import_optional
 
@@ -23,6 +24,8 @@ VERSIONS_READ = 200
 """How many of a subject's newest versions are read for the other names of fields."""
 
 _LASTING = (FailureKind.NOT_FOUND, FailureKind.DENIED, FailureKind.INVALID)
+_PLAIN_TYPES = ("google/protobuf/wrappers.proto", "google/protobuf/struct.proto")
+"""The files of the Protobuf messages that stand for plain values."""
 _Schema = tuple[str, str, list[tuple[str, str]]]
 """A registered schema: its format, its text, and the name and text of each schema that it refers to."""
 
@@ -31,6 +34,12 @@ class Unsearchable(ValueError):
     """A record's key, value or header cannot be searched for the people to erase.
 
     The message never quotes the record.
+    """
+
+
+class PartlyDecoded(dict[str, Any]):
+    """A Protobuf message with content that its schema does not explain: unknown fields, or an `Any` of an
+    unknown type.
     """
 
 
@@ -50,6 +59,8 @@ class SubjectDecoder:
         A field is identified by record and name in Avro, and by message, number and type in Protobuf.
         """
         self._has_history = False
+        self._in_use: set[SchemaId] = set()
+        """The ids that a record has named beyond doubt."""
 
     @cached_property
     def _registry(self) -> RegistryApi:
@@ -67,16 +78,38 @@ class SubjectDecoder:
                 raise
             return None if failure.kind is FailureKind.DENIED else []
 
+    @cached_property
+    def _subjects_by_id(self) -> dict[SchemaId, set[str]]:
+        """The subjects of each schema that the caller may read, by its id and by its GUID."""
+        found: dict[SchemaId, set[str]] = {}
+        try:
+            for each in self._registry.schemas(in_context(context_of(self._subject), ""), deleted=True):
+                found.setdefault(each["id"], set()).add(each["subject"])
+                if guid := each.get("guid"):
+                    found.setdefault(UUID(guid), set()).add(each["subject"])
+        except ClientFailed as failure:
+            if failure.kind not in (*_LASTING, FailureKind.SETTINGS) or isinstance(failure, WrongArgument):
+                raise
+        return found
+
     def expects(self, schema_id: SchemaId) -> bool:
-        """Whether a key that seems to start with this schema id should be decoded: the id is already loaded,
-        or the topic's subject may have schemas.
-
-        The check sends the registry no part of a record, not even the id.
+        """Whether bytes that seem to start with this schema id should be decoded, because the registry may
+        have it. The check sends the registry no part of a record, not even the id.
         """
-        return isinstance(self._schemas.get(schema_id), tuple) or self._versions != []
+        return self.is_usual(schema_id) or schema_id in self._subjects_by_id
 
-    def load(self, schema_id: SchemaId, content: bytes) -> Any:
-        """Decodes a key or value with the schema of this id.
+    def is_usual(self, schema_id: SchemaId) -> bool:
+        """Whether other records of the topic have this id, or the topic's own subject may have schemas."""
+        return schema_id in self._in_use or self._versions != []
+
+    def is_named_after_topic(self, schema_id: SchemaId) -> bool:
+        """Whether a schema has a subject `TOPIC-RECORD`, as `TopicRecordNameStrategy` names them."""
+        topic = self._subject.rpartition("-")[0]
+        parts = (subject.rpartition("-") for subject in self._subjects_by_id.get(schema_id, ()))
+        return any(owner == topic and name not in ("key", "value") for owner, _, name in parts)
+
+    def load(self, schema_id: SchemaId, content: bytes, *, is_guess: bool = False) -> Any:
+        """Decodes a key or value with the schema of this id. With `is_guess`, it may have no schema at all.
 
         Raises Unsearchable if that is impossible, and ClientFailed for an outage or a missing library.
         """
@@ -87,6 +120,8 @@ class SubjectDecoder:
         schema = self._schemas[schema_id]
         if isinstance(schema, str):
             raise Unsearchable(schema)
+        if not is_guess:
+            self._in_use.add(schema_id)
         found = split_indexes(content) if schema[0] == "PROTOBUF" else ((), content)
         try:
             if found is not None:
@@ -149,11 +184,7 @@ class SubjectDecoder:
         described = import_optional("rivven_client.formats.protobuf_files", "protobuf").message_in(
             text, references, indexes
         )
-        parse = (
-            import_optional("google.protobuf.message_factory", "protobuf")
-            .GetMessageClass(described)
-            .FromString
-        )
+        parse = _parser_of(described)
         return lambda payload: self._protobuf_to_python(parse(payload))
 
     def _note_field_names(self, schema: _Schema) -> None:
@@ -204,7 +235,10 @@ class SubjectDecoder:
             return message.value
         if described.file.name == "google/protobuf/struct.proto":
             return import_optional("google.protobuf.json_format", "protobuf").MessageToDict(message)
-        found = {}
+        if described.full_name == "google.protobuf.Any" and message.value:
+            return self._open_any(message)
+        unknown = import_optional("google.protobuf.unknown_fields", "protobuf").UnknownFieldSet(message)
+        found = PartlyDecoded() if len(unknown) else {}
         for field, value in message.ListFields():
             if field.message_type is not None and field.message_type.GetOptions().map_entry:
                 plain: Any = {str(key): self._protobuf_to_python(value[key]) for key in value}
@@ -216,6 +250,26 @@ class SubjectDecoder:
                 )
             found[self._search_name(field.name, _protobuf_field_key(field), described.fields_by_name)] = plain
         return found
+
+    def _open_any(self, packed: Any) -> dict[str, Any]:
+        """Returns the fields of the message in an `Any` as its own, as Protobuf's JSON has them."""
+        try:
+            described = packed.DESCRIPTOR.file.pool.FindMessageTypeByName(packed.type_url.rpartition("/")[2])
+            message = _parser_of(described)(packed.value)
+        except (KeyError, import_optional("google.protobuf.message", "protobuf").DecodeError):
+            return PartlyDecoded(type_url=packed.type_url, value=packed.value)
+        inner = self._protobuf_to_python(message)
+        has_no_fields = described.file.name in _PLAIN_TYPES or described.full_name == "google.protobuf.Any"
+        found: dict[str, Any] = {"value": inner} if has_no_fields else inner
+        found.setdefault("type_url", packed.type_url)
+        if "value" in self._wanted:  # A search may also name the bytes themselves.
+            found.setdefault("value", packed.value)
+        return found
+
+
+def _parser_of(described: Any) -> Any:
+    factory = import_optional("google.protobuf.message_factory", "protobuf")
+    return factory.GetMessageClass(described).FromString
 
 
 def _protobuf_field_key(field: Any) -> tuple[str, int, int]:

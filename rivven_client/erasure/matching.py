@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections import Counter
 from collections.abc import Iterable, Iterator, Mapping
 from contextlib import suppress
+from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any, NamedTuple
 
 from rivven_client.connection import Connection
@@ -18,6 +19,7 @@ from rivven_client.erasure.people import (
     json_in,
     values_in,
 )
+from rivven_client.erasure.raw_bytes import is_text
 from rivven_client.erasure.spelling_variants import TextDifference
 from rivven_client.failures import ClientFailed
 from rivven_client.formats.registry import in_context
@@ -61,6 +63,13 @@ class DecodedRecord(NamedTuple):
     value: Any
     is_whole: bool
     """False if a schema or an encryption key is lacking, so that the bytes may hide an identifier."""
+
+
+@dataclass(frozen=True, slots=True)
+class AmbiguousKey:
+    """A key that a schema can decode, but that may as well be somebody else's Long or UUID."""
+
+    decoded: Any
 
 
 class _LastValue(NamedTuple):
@@ -167,7 +176,7 @@ class RecordMatcher:
         if place.part == "field":
             return self._field_values(place, value, headers) if value else iter(())
         if place.part in ("key", "key field"):
-            return self._key_values(place, key, headers)
+            return self._key_values(place, key, value, headers)
         if headers is UNREADABLE:
             raise Unsearchable("a header's name is not UTF-8")
         if place.part == "header field":
@@ -184,7 +193,7 @@ class RecordMatcher:
             # only for a plain text that was searched throughout.
             content = self._bytes_of(value, headers)
             yield content
-            is_plain = _is_text(content) and not _is_sealed_or_has_schema(
+            is_plain = is_text(content) and not _is_sealed_or_has_schema(
                 content, () if content is not value else headers
             )
             if TextDifference.IN_TEXT not in self._people.ignored or not is_plain:
@@ -200,7 +209,7 @@ class RecordMatcher:
         if key:
             try:
                 self._require_schemas(key, headers, "key")
-                decoded_key = self._decode_key(self._people.is_identifier(key), key, headers)
+                decoded_key = self._decode_key(self._people.is_identifier(key), key, value, headers)
             except (Unsearchable, ClientFailed) as error:
                 self._lacks_schemas |= isinstance(error, ClientFailed)
                 is_whole = False
@@ -265,7 +274,9 @@ class RecordMatcher:
                 which = "records" if writer is None else f"records of schema {writer}"
                 yield f"{self._topic}: {count:,} {which} have none of the fields; was one renamed?"
 
-    def _key_values(self, place: SoughtPlace, key: bytes | None, headers: Headers) -> Iterator[Any]:
+    def _key_values(
+        self, place: SoughtPlace, key: bytes | None, value: bytes | None, headers: Headers
+    ) -> Iterator[Any]:
         if not key:
             return
         try:
@@ -273,8 +284,10 @@ class RecordMatcher:
                 marked = _schema_of(key, headers, "key")
                 yield from values_in(self._keys.load(*marked) if marked else json_in(key), place.name)
                 return
-            node = _only_value(self._decode_key(place.named_by(key) is not None, key, headers))
-            if not isinstance(node, (list, tuple, dict)):
+            node = _only_value(self._decode_key(place.named_by(key) is not None, key, value, headers))
+            if isinstance(node, AmbiguousKey):
+                yield key
+            elif not isinstance(node, (list, tuple, dict)):
                 yield node
             elif not isinstance(node, list) and (number := decimal_in(node)) is not None:
                 yield number
@@ -283,7 +296,7 @@ class RecordMatcher:
         except ValueError:
             raise Unsearchable("the key is not JSON, and has no schema id") from None
 
-    def _decode_key(self, named: bool, key: bytes, headers: Headers) -> Any:
+    def _decode_key(self, named: bool, key: bytes, value: bytes | None, headers: Headers) -> Any:
         """Returns a key decoded by its schema or as JSON, or else its bytes.
 
         `named` says that these bytes are an identifier.
@@ -295,16 +308,38 @@ class RecordMatcher:
         if marked is not None:
             in_header = len(marked[1]) >= len(key)
             by_chance = named or len(key) in BINARY_SIZES or not key.startswith(b"\0\0")
-            if in_header or not by_chance or self._keys.expects(marked[0]):
-                try:
-                    return self._keys.load(*marked)
-                except Unsearchable:
-                    if not named:
-                        raise
+            if by_chance and not in_header:
+                if not self._keys.expects(marked[0]):
+                    return key
+                if not self._keys.is_usual(marked[0]):
+                    return self._guess_key(named, key, marked, _schema_of(value or b"", headers, "value"))
+            try:
+                return self._keys.load(*marked)
+            except Unsearchable:
+                if not named:
+                    raise
         elif not named and key.lstrip()[:1] in (b'"', b"{"):
             with suppress(ValueError):
                 return json_in(key)
         return key
+
+    def _guess_key(
+        self,
+        named: bool,
+        key: bytes,
+        marked: tuple[SchemaId, bytes],
+        of_value: tuple[SchemaId, bytes] | None,
+    ) -> Any:
+        """Decodes a key that seems to name a registered schema, in a topic without a subject for its keys."""
+        try:
+            decoded = self._keys.load(*marked, is_guess=True)
+        except (Unsearchable, ClientFailed):  # `raw_bytes` judges what remains undecoded.
+            return key
+        # A subject `TOPIC-RECORD` does not say whether it is for keys or for values.
+        is_of_value = of_value is not None and of_value[0] == marked[0]
+        if len(key) not in BINARY_SIZES or (self._keys.is_named_after_topic(marked[0]) and not is_of_value):
+            return decoded
+        return key if named else AmbiguousKey(decoded)
 
     def _cached_value(self, value: bytes, headers: Headers) -> Any:
         if self._last is None or self._last.value is not value or self._last.headers is not headers:
@@ -343,13 +378,6 @@ class RecordMatcher:
 def has_encoding_header(headers: Headers) -> bool:
     """Whether a header says that the record's key or value is encrypted, or written with a schema."""
     return bool(headers) and any(name in _CODING_HEADERS for name, _ in headers)
-
-
-def _is_text(content: bytes) -> bool:
-    try:
-        return "\0" not in content.decode()
-    except UnicodeDecodeError:
-        return False
 
 
 def _is_sealed_or_has_schema(value: bytes, headers: Iterable[tuple[str, bytes | None]]) -> bool:

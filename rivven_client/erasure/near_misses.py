@@ -24,10 +24,13 @@ from dataclasses import dataclass, field
 from functools import lru_cache
 from typing import Any, NamedTuple
 
-from rivven_client.erasure.matching import RecordMatcher, has_encoding_header
+from rivven_client.erasure.decoding import PartlyDecoded
+from rivven_client.erasure.matching import AmbiguousKey, RecordMatcher, has_encoding_header
 from rivven_client.erasure.people import WRAPPERS, Part, People, decimal_in, is_field_name, json_in
 from rivven_client.erasure.prefilter import IdentifierScreen
+from rivven_client.erasure.raw_bytes import may_hide_identifier
 from rivven_client.erasure.spelling_variants import Hit, TextDifference
+from rivven_client.formats.schema_ids import id_header
 from rivven_client.records import UNREADABLE, Headers
 
 SHORT_CHARACTERS = 3
@@ -38,6 +41,8 @@ POSITIONS_KEPT = 20
 _SCALES_OF_RELATED = range(7)
 """JSON without schemas does not say how many decimal places a base64 decimal has, so the usual are tried."""
 _NAMES_KEPT = 4096
+_WINDOWED_LONG_SIZES = (16, 20, 24)
+"""Kafka Streams appends a window's start to a key, and perhaps a sequence number or the window's end."""
 _NAME_WORD = re.compile(r"[A-Z]+(?![a-z])|[A-Z]?[a-z]+")
 _FLAGS = {
     TextDifference.CASE: "--ignore-case",
@@ -135,6 +140,7 @@ class TopicNearMisses:
     records_by_chance: int = 0
     undecoded: int = 0
     """How many records had a key or value that could not be decoded to look for near misses."""
+    first_undecoded: NearMissPosition | None = None
     places: dict[IdentifierSighting, NearMiss] = field(default_factory=dict)
 
     def add(self, sightings: Sequence[IdentifierSighting], position: NearMissPosition) -> None:
@@ -154,6 +160,10 @@ class TopicNearMisses:
             if len(near_miss.positions) < POSITIONS_KEPT:
                 near_miss.positions.append(position)
 
+    def add_undecoded(self, position: NearMissPosition) -> None:
+        self.undecoded += 1
+        self.first_undecoded = self.first_undecoded or position
+
     def doubts(self) -> Iterator[str]:
         if self.records:
             yield f"{self.topic}: {self.records:,} records contain an identifier, and are not listed"
@@ -168,7 +178,8 @@ class NearMissFinder:
     """Looks for the people's identifiers in every part of records, except in `ignored_headers`."""
 
     def __init__(self, people: People, ignored_headers: Collection[str] = ()) -> None:
-        self._ignored_headers = ignored_headers
+        self._ignored_headers = {*ignored_headers, id_header("key"), id_header("value")}
+        self._index = people.index
         self._hits, self._may_hit = people.index.hits, people.index.may_hit
         given_scale = () if people.decimal_scale is None else (people.decimal_scale,)
         self._scales_of_related: Sequence[int] = given_scale or _SCALES_OF_RELATED
@@ -180,6 +191,8 @@ class NearMissFinder:
         self._hits_in_name = lru_cache(_NAMES_KEPT)(self._hits_in_name_uncached)
         self._is_related = lru_cache(_NAMES_KEPT)(self._is_related_uncached)
         self._found: dict[IdentifierSighting, None] = {}
+        self._is_whole = True
+        self._is_key_ambiguous = False
 
     def examine(
         self, matcher: RecordMatcher, key: bytes | None, value: bytes | None, headers: Headers
@@ -190,7 +203,9 @@ class NearMissFinder:
         if not (key or value or headers):
             return _NO_SIGHTINGS
         record = matcher.decoded(key, value, headers)
-        parts: dict[Part, Any] = {"key field": record.key, "field": record.value}
+        self._is_key_ambiguous = isinstance(record.key, AmbiguousKey)
+        decoded_key = record.key.decoded if self._is_key_ambiguous else record.key
+        parts: dict[Part, Any] = {"key field": decoded_key, "field": record.value}
         if headers is not UNREADABLE:
             parts["header field"] = tuple(
                 (name, self._unless_harmless(content))
@@ -198,19 +213,26 @@ class NearMissFinder:
                 if name not in self._ignored_headers
             )
         self._found = {}
-        is_whole = record.is_whole
+        self._is_whole = record.is_whole
         for part, node in parts.items():
             try:
                 self._walk(part, node, (), related=part == "key field")
             except RecursionError:
-                is_whole = False
-        return RecordSightings(list(self._found), is_whole)
+                self._is_whole = False
+        if isinstance(decoded_key, bytes) and len(decoded_key) in _WINDOWED_LONG_SIZES and not self._found:
+            self._note_windowed_long(decoded_key[:8])
+        return RecordSightings(list(self._found), self._is_whole)
+
+    def _note_windowed_long(self, start: bytes) -> None:
+        if start in self._index.binary_spellings and (hits := self._hits(start)):
+            self._note_sighting("key field", (), [Hit(hits[0].identifier, TextDifference.DOUBTFUL)], True)
 
     def _walk(self, part: Part, node: Any, steps: _Steps, related: bool) -> None:
         if isinstance(node, list):
             for item in node:
                 self._walk(part, item, (*steps, _ITEM), related)
         elif isinstance(node, (tuple, dict)):
+            self._is_whole &= not isinstance(node, PartlyDecoded)
             if len(node) == 2 and (number := decimal_in(node)) is not None:
                 self._walk(part, number, steps, related)
                 # Four digits or letters are base64 too, so the value may be meant as it stands.
@@ -222,6 +244,8 @@ class NearMissFinder:
             scales = self._scales_of_related if related else self._scales_of_others
             if hits := self._hits(node, scales):
                 self._note_sighting(part, steps, hits, related)
+            elif isinstance(node, bytes) and may_hide_identifier(node, self._index):
+                self._is_whole = False
 
     def _walk_members(self, part: Part, node: Any, steps: _Steps, related: bool) -> None:
         for name, inner in node.items() if isinstance(node, dict) else node:
@@ -262,7 +286,8 @@ class NearMissFinder:
 
     def _note_sighting(self, part: Part, steps: _Steps, hits: list[Hit], related: bool) -> None:
         name = _path_of(steps)
-        if part == "key field" and not steps:
+        # `--key` leaves an ambiguous key, whereas `--key-field` says that the keys have a schema.
+        if part == "key field" and not steps and not self._is_key_ambiguous:
             part = "key"
         elif part == "header field" and len(steps) == 1 and name not in ("*", "~"):
             part = "header"

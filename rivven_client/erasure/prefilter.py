@@ -10,7 +10,7 @@ would find an identifier. It rests on this:
 - An identifier that is found in any grouping of its digits, as a phone number is, has a number's needle too.
 - A base64 decimal has no needle, but few possible texts, each of which stands between quotation marks.
 - Whatever else can hide a needle is never ruled out: a `\\u` escape, `%40`, the `(0)` of a phone number,
-  UTF-16, a schema id, a binary number, and a decimal with its own `scale`.
+  UTF-16, a schema id, other binary data, and a decimal with its own `scale`.
 
 A new spelling in `spelling_variants` needs its rule here. This module does no I/O.
 """
@@ -23,6 +23,7 @@ from base64 import b64encode
 from collections.abc import Iterator, Sequence
 
 from rivven_client.erasure.digit_groups import TRUNK_PREFIX
+from rivven_client.erasure.raw_bytes import is_text
 from rivven_client.erasure.spelling_variants import DECIMAL_BYTES_MAX, IdentifierIndex, without_case
 
 FORMS_MAX = 50
@@ -61,7 +62,7 @@ class IdentifierScreen:
         if not content or not self._is_usable:
             return content
         # A schema id begins with the byte 0 or 1, and JSON in UTF-16 has the byte 0.
-        if content[0] == 1 or b"\0" in content or content in self._binary:
+        if content[0] == 1 or not is_text(content) or content in self._binary:
             return content
         if b"\\u" in content or b"%40" in content or _TRUNK_PREFIX in content:
             return content

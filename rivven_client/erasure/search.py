@@ -203,10 +203,11 @@ class RecordSearch:
                     "is searched names somebody else; if the key is no person's, leave its option out"
                 )
         for each in near_misses:
-            if each.undecoded:
+            if first := each.first_undecoded:
                 plan.warnings.append(
                     f"{each.topic}: {each.undecoded:,} unlisted records could not be decoded whole, for lack "
-                    "of a schema or a key or for their depth, and may be near misses"
+                    "of a schema or a key or for their depth, and may be near misses; the first is at offset "
+                    f"{first.offset:,} of partition {first.partition}"
                 )
         plan.doubts = [*plan.warnings, *(doubt for each in near_misses for doubt in each.doubts())]
         plan.near_misses = [place for each in near_misses for place in each.places.values()]
@@ -270,7 +271,8 @@ class RecordSearch:
             of_named_topic = origin is not None and not self._results[origin[1]].followed
             matcher = self._matcher(origin[1] if origin and of_named_topic else result.topic)
             seen = self._finder.examine(matcher, key, value, headers)
-            near_misses.undecoded += not seen.is_whole and not is_undecodable
+            if not seen.is_whole and not is_undecodable:
+                near_misses.add_undecoded(NearMissPosition(message.partition(), message.offset()))
             if seen.sightings:
                 near_misses.add(seen.sightings, NearMissPosition(message.partition(), message.offset()))
         self._done.add(result.topic)
@@ -306,7 +308,7 @@ class RecordSearch:
         listed = at < len(part.offsets) and part.offsets[at] == offset
         if listed and (not copied or part.checksums[at] == checksum_of(key, value)):
             return RecordMatch((AS_LETTER,))
-        # A group's letter lacks its record's headers, such as a schema id. Before 0.7.0 also the wrapped key.
+        # A group's letter lacks its record's headers: before 0.9.2 even schema ids, before 0.7.0 the key.
         searched = (
             topic in self._done and part.start <= offset < part.end and not self._results[topic].compacted
         )

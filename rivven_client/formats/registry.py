@@ -103,7 +103,13 @@ class RegistryApi(AdminApi):
 
     def newest(self, prefix: str | None = None, *, deleted: bool = False) -> Iterator[Item]:
         """The latest version of each subject."""
-        query = _flags(deleted=deleted, latestOnly=True) | (
+        return self.schemas(prefix, deleted=deleted, latest_only=True)
+
+    def schemas(
+        self, prefix: str | None = None, *, deleted: bool = False, latest_only: bool = False
+    ) -> Iterator[Item]:
+        """The versions of the subjects that the caller may read."""
+        query = _flags(deleted=deleted, latestOnly=latest_only) | (
             {} if prefix is None else {"subjectPrefix": prefix}
         )
         offset = 0
