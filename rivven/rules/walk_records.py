@@ -364,8 +364,9 @@ class RecordWalker:
     def _mask_headers(
         self, headers: list[tuple[bytes, bytes | None]], new_key: bool, inspect: bool, is_sealed: bool
     ) -> bytes | None:
-        if (self._listed is None and not inspect) or self._is_signed_letter(headers, is_sealed):
+        if self._listed is None and not inspect:
             return None
+        is_letter = self._is_signed_letter(headers, is_sealed)
         key_header_at = _last_index(headers, _KEY_HEADER) if is_sealed else -1
         kept: list[tuple[bytes, bytes | None]] = []
         delay_at = -1
@@ -377,7 +378,8 @@ class RecordWalker:
                 kept.append((name, value))
             elif name == _KEY_ID and new_key:
                 continue
-            elif at == key_header_at:  # `_walk_sealed` has checked it.
+            elif at == key_header_at or (is_letter and side is None):
+                # `_walk_sealed` has checked it, or the broker wrote it, unlike a letter's schema ids.
                 kept.append((name, value))
             elif name == _NOT_BEFORE:
                 if delay_at >= 0 and self._listed is not None:  # Only the last one counts.
@@ -388,6 +390,8 @@ class RecordWalker:
                 kept.append(self._inspect_header(name, value) if inspect else (name, value))
         if kept == headers:
             return None
+        if is_letter:  # A later mask must still know the broker's headers.
+            kept[-1] = (_SEAL, sign_headers(self._seal_key, kept[:-1]))
         parts = [_size_prefix(len(kept))]
         for name, value in kept:
             parts += [_size_prefix(len(name)), name]

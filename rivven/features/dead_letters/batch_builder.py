@@ -44,6 +44,8 @@ _MESSAGES = {
     None: "Offset cannot be delivered.",
 }
 _BATCH_HEADER_BYTES = 61
+_SCHEMA_ID_MARKS = (0, 1)
+"""The first byte of a schema's id, and of its GUID."""
 
 Failed = tuple[int, int, bool | None, str, str, int]
 """What one dead letter reports: the record's offset, its delivery count, whether it was rejected (True) or
@@ -95,7 +97,7 @@ def dead_letters(
         if cause and record is not None:
             headers.append((CAUSE, cause.encode()))
         if record is not None:
-            headers += _key_header_of(record)
+            headers += _schema_headers_of(record) + _key_header_of(record)
         if record is None and (data or omitted):
             headers.append((OMITTED, why.encode()))
         # The seal comes last, because it covers the other headers.
@@ -110,6 +112,16 @@ def dead_letters(
             break
         letters.append(letter)
     return bytes(build_batch(letters)), len(letters)
+
+
+def _schema_headers_of(record: Record) -> list[tuple[str, bytes]]:
+    """Returns the headers with schema ids, without which a record's copy could not be decoded."""
+    headers = dict(record.headers)
+    return [
+        (name, header)
+        for name, content in (("__key_schema_id", record.key), ("__value_schema_id", record.value))
+        if content is not None and (header := headers.get(name)) and header[0] in _SCHEMA_ID_MARKS
+    ]
 
 
 def _key_header_of(record: Record) -> list[tuple[str, bytes]]:
