@@ -17,7 +17,7 @@ from collections import OrderedDict
 from collections.abc import Callable, Hashable
 from typing import Protocol
 
-from rivven.core.fair_share import Ledger
+from rivven.core.fair_share import Ledger, tenant_of_holder
 from rivven.types import ANONYMOUS, Principal
 from rivven_shared.names.hosts import canonical_host
 
@@ -138,11 +138,15 @@ class ConnectionFairShares:
         return None
 
     def is_crowded(self, connection: Hashable) -> bool:
-        """Whether more than half of the slots are taken, in all or at this connection's address."""
-        if 2 * self._all.used > self._total_max:
+        """Whether more than half of the slots are taken, in all or at this connection's address.
+
+        For a tenant's connection it is a quarter, because a tenant's share may end below half.
+        """
+        principal, origins = self._holders.get(connection, (None, ()))
+        parts = 4 if tenant_of_holder(principal) else 2
+        if parts * self._all.used > self._total_max:
             return True
-        _, origins = self._holders.get(connection, (None, ()))
-        return any(2 * self._of_origin[origin].used > self._per_peer_max for origin in origins)
+        return any(parts * self._of_origin[origin].used > self._per_peer_max for origin in origins)
 
     def release(self, connection: Hashable) -> None:
         """Forget a connection, whether it was counted or not."""
