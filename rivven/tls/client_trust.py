@@ -172,8 +172,12 @@ class ClientTrust:
         return min((crl.next_update_ms for crl in self.crls if crl.next_update_ms > now_ms), default=None)
 
     def expired(self, now_ms: int) -> list[Crl]:
-        """The revocation lists that have expired."""
-        return [crl for crl in self.crls if crl.next_update_ms <= now_ms]
+        """The revocation lists in use that have expired."""
+        return [crl for crl in self.newest_crls() if crl.next_update_ms <= now_ms]
+
+    def newest_crls(self) -> list[Crl]:
+        """The lists without those whose successor is in the file too."""
+        return [crl for crl in self.crls if not any(other.succeeds(crl) for other in self.crls)]
 
     def _certification_paths(
         self, path: tuple[_Certificate, ...], sent: Sequence[_Certificate], signatures: _Signatures

@@ -8,8 +8,9 @@ an expired list means.
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Iterable, Iterator, KeysView, Mapping, Sequence
 from dataclasses import dataclass, field
+from enum import IntEnum
 
 from cryptography import x509
 from cryptography.hazmat.primitives.serialization import Encoding
@@ -42,16 +43,43 @@ class UnusableCrl(ValueError):
     """A certificate revocation list cannot be used. The message says why."""
 
 
+class TokensEnded(IntEnum):
+    """Which of the tokens that are tied to a certificate end with its entry. Each includes the one before."""
+
+    NONE = 0
+    OWN = 1
+    """Those whose owner is the certificate's holder."""
+    ALL = 2
+
+
+_ENDED_BY_REASON = {
+    x509.ReasonFlags.key_compromise: TokensEnded.ALL,
+    x509.ReasonFlags.ca_compromise: TokensEnded.ALL,
+    x509.ReasonFlags.unspecified: TokensEnded.ALL,
+    x509.ReasonFlags.superseded: TokensEnded.NONE,
+}
+
+
+def tokens_ended_by(entry: x509.RevokedCertificate) -> TokensEnded:
+    """What an entry's reason means for tokens. Without a readable reason, it may have been a theft."""
+    try:
+        reason = entry.extensions.get_extension_for_class(x509.CRLReason).value.reason
+    except (x509.ExtensionNotFound, x509.DuplicateExtension, x509.UnsupportedGeneralNameType, ValueError):
+        return TokensEnded.ALL
+    return _ENDED_BY_REASON.get(reason, TokensEnded.OWN)
+
+
 @dataclass(frozen=True, slots=True)
 class Crl:
-    """One CA's revocation list. Times are wall-clock milliseconds, and `revoked` has serial numbers."""
+    """One CA's revocation list. Times are wall-clock milliseconds."""
 
     issuer: str
     name: Name = field(repr=False)
     key_id: bytes | None = field(repr=False)
     this_update_ms: int
     next_update_ms: int
-    revoked: frozenset[int] = field(repr=False)
+    entries: Mapping[int, TokensEnded] = field(repr=False, hash=False)
+    """By serial number. Of several entries for one certificate, the strictest counts."""
     point: str
     """The list's distribution point and scope; empty if it names none."""
     users: bool
@@ -60,6 +88,11 @@ class Crl:
     number: int
     """The list's CRL number; 0 if it has none."""
     _list: x509.CertificateRevocationList = field(repr=False)
+
+    @property
+    def revoked(self) -> KeysView[int]:
+        """The serial numbers of the certificates that are refused, whatever the reason."""
+        return self.entries.keys()
 
     @property
     def order(self) -> tuple[int, int]:
@@ -77,6 +110,11 @@ class Crl:
     def is_signed_by(self, authority: x509.Certificate) -> bool:
         """Whether this CA signed the CRL, even if its key usage does not permit that."""
         return self.may_be_issued_by(authority) and is_crl_issued_by(self._list, authority)
+
+    def succeeds(self, other: Crl) -> bool:
+        """Whether this is a later edition of `other`. Without a key id, it may be that of a namesake."""
+        same = (self.name, self.key_id, self.point) == (other.name, other.key_id, other.point)
+        return same and self.key_id is not None and self.order > other.order
 
     def covers(self, certificate: x509.Certificate) -> bool:
         """Whether the revocation list covers certificates of this kind."""
@@ -184,11 +222,12 @@ def _parse(pem: bytes, now_ms: int | None, entries_max: int) -> Crl:
         point = _distribution_point(crl, issuer)
         users = point is None or not point.only_contains_ca_certs
         authorities = point is None or not point.only_contains_user_certs
-        serials: set[int] = set()
+        entries: dict[int, TokensEnded] = {}
         for entry in crl:
-            if len(serials) >= entries_max:
+            if len(entries) >= entries_max:
                 raise UnusableCrl(f"the revocation lists name more than {ENTRIES_MAX} revoked certificates")
-            serials.add(entry.serial_number)
+            serial = entry.serial_number
+            entries[serial] = max(tokens_ended_by(entry), entries.get(serial, TokensEnded.NONE))
         updated, due = crl.last_update_utc, crl.next_update_utc
         key_id = _authority_key_id(crl)
         number = _crl_number(crl)
@@ -207,9 +246,7 @@ def _parse(pem: bytes, now_ms: int | None, entries_max: int) -> Crl:
             f"the revocation list of {issuer} is not valid yet: it is valid from {updated:%Y-%m-%dT%H:%M:%SZ}"
         )
     where = "" if point is None else repr(point)
-    return Crl(
-        issuer, name, key_id, this_ms, next_ms, frozenset(serials), where, users, authorities, number, crl
-    )
+    return Crl(issuer, name, key_id, this_ms, next_ms, entries, where, users, authorities, number, crl)
 
 
 def _distribution_point(

@@ -264,3 +264,10 @@ class TestPeers:
         assert peer.problem() is None
         clock.ahead_s = DAY_S + 60
         assert "has expired" in (peer.problem() or "")
+
+
+def test_expired_list_is_not_reported_beside_its_successor() -> None:
+    root, namesake = Authority(), Authority()
+    stale = root.crl(begin=-2 * DAY_S, seconds=-DAY_S)
+    assert trust(root, crl=stale + root.crl()).expired(Clock().now_ms()) == []
+    assert len(trust(root, namesake, crl=stale + namesake.crl()).expired(Clock().now_ms())) == 1
