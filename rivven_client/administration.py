@@ -271,7 +271,10 @@ class Admin(
     @changes
     def rotate_token(self, id_: str, *, overlap: timedelta = timedelta()) -> Item:
         """Gives an API token a new secret. The old secret stays valid for the time `overlap`."""
-        return dict(rest.rotate_token(self.api, id_, body={"overlap_ms": _to_milliseconds(overlap)}))
+        made = rest.rotate_token(self.api, id_, body={"overlap_ms": _to_milliseconds(overlap)})
+        if made.get("owner_warning"):
+            _log.warning("API token %s: %s", made["info"]["name"], made["owner_warning"])
+        return dict(made)
 
     @changes
     def revoke_token(self, id_: str) -> list[int]:

@@ -1598,6 +1598,13 @@ class TenantUsage(TypedDict):
     namespaces: list[NamespaceUsage]
 
 
+class TiedCertificate(TypedDict):
+    holder: str
+    issuer: str
+    serial: str
+    fingerprint: str
+
+
 class TokenInfo(TypedDict):
     id: str
     name: str
@@ -1621,6 +1628,7 @@ class TokenInfo(TypedDict):
     owner_groups: NotRequired[list[str]]
     may_escape_denials: NotRequired[bool]
     derived_from: NotRequired[str]
+    certificate: NotRequired[TiedCertificate | None]
     unheard_nodes: NotRequired[list[int]]
 
 

@@ -7,17 +7,27 @@ difference from Kafka: describing answers an empty HMAC, because the secret is n
 
 from __future__ import annotations
 
+import logging
+
 from rivven.api.permissions import Filter
 from rivven.api.request_context import RequestContext
 from rivven.cluster.metadata.token_records import Token
 from rivven.core.time_slices import current_time_slice
 from rivven.errors import ErrorCode, RivvenError
-from rivven.identity.tokens.token_service import TokenService, TokenTerms, may_manage_tokens, visible_tokens
+from rivven.identity.tokens.token_service import (
+    TokenService,
+    TokenTerms,
+    may_manage_tokens,
+    tie_warning,
+    visible_tokens,
+)
 from rivven.protocol import messages as m
 from rivven.types import Principal
 
 _Described = m.DescribeDelegationTokenResponse.DescribedDelegationToken
 _Renewer = m.DescribeDelegationTokenResponse.DescribedDelegationTokenRenewer
+
+_log = logging.getLogger("rivven.auth")
 
 CREATE_DELEGATION_TOKEN_RULES = (Filter(),)
 RENEW_DELEGATION_TOKEN_RULES = (Filter(),)
@@ -115,6 +125,8 @@ class DelegationTokenHandlers:
                 ),
             )
         )
+        if warning := tie_warning(token):  # Kafka's response has no place for it.
+            _log.warning("delegation token %s of %s: %s", token.token_id, owner, warning)
         return m.CreateDelegationTokenResponse(
             principal_type=owner.kind,
             principal_name=owner.name,

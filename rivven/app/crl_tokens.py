@@ -1,4 +1,4 @@
-"""Revokes the API tokens whose certificate is in a revocation list (CRL), also those of tenants.
+"""Revokes the API tokens that end with their certificate's entry in a revocation list (CRL), also in tenants.
 
 A CRL is one node's file, and a CA drops an entry once the certificate has expired, which a token may outlive.
 So the token itself is revoked, in the metadata: that reaches every node, of any release, and lasts. Its
@@ -51,7 +51,8 @@ class TokensFollowCrls:
             origin = token.origin
             if origin is None or origin.kind != "certificate" or token.revoked_at_ms is not None:
                 continue
-            if reason := revoked().reason(origin.issuer, origin.serial):
+            own = token.certificate_holder == token.owner
+            if reason := revoked().reason(origin.issuer, origin.serial, own=own):
                 self._revoke(tenant, token, f"made with a certificate: {reason}")
 
     def _revoke(self, tenant: str, token: Token, reason: str) -> None:

@@ -49,7 +49,7 @@ class CredentialUse(NamedTuple):
     kind: str
     id: str
     user: str
-    """Who logged in, or made the token."""
+    """Who logged in, or made the token, or has rotated it with a certificate."""
     credentials: tuple[Credential, ...]
     owner: str = ""
     """For a token that somebody else has made: as whom it acts."""
@@ -122,8 +122,9 @@ class RevocationReview:
             if token.state(self._now_ms) == "active":
                 origin = origin_of(token)
                 origins = () if origin is None else (origin,)
-                owner = "" if token.owner == token.creator else token.owner.name
-                use = CredentialUse("token", token.token_id, token.creator.name, origins, owner)
+                user = token.certificate_holder or token.creator
+                owner = "" if token.owner == user else token.owner.name
+                use = CredentialUse("token", token.token_id, user.name, origins, owner)
                 tokens[token.token_id] = use
         found = list(tokens.values())
         for session in self._sessions:

@@ -1,21 +1,30 @@
 """Looks a certificate up in the revocation lists by its issuer and serial number alone. No I/O.
 
 That is all a token remembers of the certificate that made it. Only an entry counts, also in a list that has
-expired: a list that is merely stale or missing says nothing against a certificate.
+expired: a list that is merely stale or missing says nothing against a certificate. The entry's reason decides
+which tokens end (`crls.TokensEnded`).
 """
 
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator
 from functools import cached_property
+from typing import NamedTuple
 
 from cryptography import x509
 
 from rivven.tls.client_trust import CHAIN_MAX
-from rivven.tls.crls import Crl, may_sign
+from rivven.tls.crls import Crl, TokensEnded, may_sign
 from rivven.tls.x509_names import distinguished_name
 from rivven.tls.x509_signatures import issued_by
 from rivven_shared.names.certificates import name_key
+
+
+class _Entry(NamedTuple):
+    """An entry that names a CA. The strictest sorts last."""
+
+    ends: TokensEnded
+    text: str
 
 
 class RevokedCertificates:
@@ -29,7 +38,7 @@ class RevokedCertificates:
                 self._lists.setdefault(_key_of(crl.issuer_name), []).append(crl)
         self._known = authorities
         self._now_ms = now_ms
-        self._revoked_authorities: dict[str, str | None] = {}
+        self._revoked_authorities: dict[str, _Entry | None] = {}
         self._signed: dict[int, bool] = {}
 
     @cached_property
@@ -39,17 +48,23 @@ class RevokedCertificates:
             by_name.setdefault(_key_of(authority.subject), []).append(authority)
         return by_name
 
-    def reason(self, issuer: str, serial: str) -> str | None:
-        """Why the certificate, or a CA above it, is revoked; None if no list says so. `serial` is in hex."""
+    def reason(self, issuer: str, serial: str, *, own: bool = True) -> str | None:
+        """Why a token that is tied to this certificate ends; None if no list says so. `serial` is in hex, and
+        `own` says whether the token's owner is the certificate's holder.
+        """
         if not self._lists or not serial:
             return None
         name = name_key(issuer)
+        needed = TokensEnded.OWN if own else TokensEnded.ALL
         for crl in self._lists.get(name, ()):
-            if crl.users and int(serial, 16) in crl.revoked and self._counts(crl, name):
+            ended = crl.entries.get(int(serial, 16), TokensEnded.NONE)
+            if crl.users and ended >= needed and self._counts(crl, name):
                 return f"the revocation list of {crl.issuer} has its serial number {serial}"
         if name not in self._revoked_authorities:
             self._revoked_authorities[name] = self._why_all_are_revoked(self._authorities.get(name, []))
-        return self._revoked_authorities[name]
+        # Only a compromise counts. After a renewal, the token may be of a successor that is unknown here.
+        entry = self._revoked_authorities[name]
+        return entry.text if entry is not None and entry.ends is TokensEnded.ALL else None
 
     def _counts(self, crl: Crl, name: str) -> bool:
         """A list needs its CA's signature, unless this node has never seen that CA's certificate."""
@@ -60,24 +75,30 @@ class RevokedCertificates:
 
     def _why_all_are_revoked(
         self, namesakes: Iterable[x509.Certificate], below: tuple[x509.Certificate, ...] = ()
-    ) -> str | None:
-        """A name does not tell which of these CAs issued a certificate, so any valid one vouches for it."""
-        found = None
+    ) -> _Entry | None:
+        """A name does not tell which of these CAs issued a certificate, so any valid one vouches for it. One
+        that is listed does not, whatever the reason.
+        """
+        found: list[_Entry] = []
         for authority in namesakes:
-            reason = self._why_revoked(authority, below)
-            if reason is None and self._now_ms < authority.not_valid_after_utc.timestamp() * 1000:
+            entries = list(self._entries_against(authority, below))
+            if not entries and self._now_ms < authority.not_valid_after_utc.timestamp() * 1000:
                 return None
-            found = found or reason
-        return found
+            found += entries
+        return max(found, default=None)
 
-    def _why_revoked(self, authority: x509.Certificate, below: tuple[x509.Certificate, ...]) -> str | None:
+    def _entries_against(
+        self, authority: x509.Certificate, below: tuple[x509.Certificate, ...]
+    ) -> Iterator[_Entry]:
         path = (*below, authority)
         issuers = list(self._issuers_of(path))
         for crl in self._lists.get(_key_of(authority.issuer), ()):
             listed = crl.authorities and authority.serial_number in crl.revoked
             if listed and any(_has_signed(issuer, crl) for issuer in issuers):
-                return f"the revocation list of {crl.issuer} has its CA {authority.subject.rfc4514_string()}"
-        return self._why_all_are_revoked(issuers, path)
+                text = f"the revocation list of {crl.issuer} has its CA {authority.subject.rfc4514_string()}"
+                yield _Entry(crl.entries[authority.serial_number], text)
+        if above := self._why_all_are_revoked(issuers, path):
+            yield above
 
     def _issuers_of(self, path: tuple[x509.Certificate, ...]) -> Iterator[x509.Certificate]:
         """Yields the issuers of the last certificate, without those in the path: CAs may sign each other."""

@@ -92,6 +92,10 @@ def create(
         answer = rest.create_token(session.admin, body=body)
         of_broker = f"warning: {answer['warning']}" if answer.get("warning") else ""
         _hand_over_secret(output, answer, file, _warning_of_scope(answer["info"]) or of_broker)
+    _warn_about_owner(answer)
+
+
+def _warn_about_owner(answer: TokenSecret) -> None:
     if answer.get("owner_warning"):
         warn(f"warning: {answer['owner_warning']}")
 
@@ -127,7 +131,7 @@ def list_(session: CliSession, owner: str | None, creator: str | None, all_: boo
     for token in refused:
         token["state"] = "refused"
     tokens.sort(key=lambda token: (token["owner"], token["name"]))
-    show_rows(output, [_row(token) for token in tokens], _COLUMNS)
+    _show_tokens(output, tokens)
     for token in refused:
         state = "suspended" if token.get("suspended") else "refused"
         warn(f"warning: the token {token['id']} is {state}: {token['refused']}")
@@ -144,7 +148,7 @@ def revoke(session: CliSession, token_: str, yes: bool, dry_run: bool, output: s
     active = _active_tokens(session)
     found = _find_token(active, token_)
     if dry_run:
-        show_rows(output, [_row(found)], _COLUMNS)
+        _show_tokens(output, [found])
         return
     confirm(f"Revoke token {found['name']} ({found['id']}) of {found['owner']}?", yes)
     derived = [each for each in active if each.get("derived_from") == found["id"]]
@@ -198,6 +202,7 @@ def rotate(session: CliSession, token_: str, overlap: int, dry_run: bool, output
     reason = answer["info"].get("refused")
     warning = f"warning: the token is refused, also with its new secret: {reason}" if reason else ""
     _hand_over_secret(output, answer, warning=warning)
+    _warn_about_owner(answer)
 
 
 def _active_tokens(session: CliSession) -> list[TokenInfo]:
@@ -260,6 +265,15 @@ def _hand_over_secret(
             click.echo(_HOW_TO_LOG_IN, err=True)
         if warning:
             warn(warning)
+
+
+def _show_tokens(output: str, tokens: list[TokenInfo]) -> None:
+    """Shows a list of tokens. A table gets the column `certificate` only if a token is tied to one."""
+    rows = [_row(token) for token in tokens]
+    tied = [row for row in rows if row.get("certificate")] if output == "table" else []
+    for row in tied:
+        row["certificate"] = "{serial} of {holder}".format_map(row["certificate"])
+    show_rows(output, rows, (*_COLUMNS, "certificate") if tied else _COLUMNS)
 
 
 def _row(info: TokenInfo) -> dict[str, Any]:

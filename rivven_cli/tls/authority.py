@@ -16,6 +16,7 @@ from cryptography import x509
 from cryptography.hazmat.primitives.serialization import Encoding
 
 from rivven.tls import pki
+from rivven.tls.crls import TokensEnded, issuers_in, tokens_ended_by
 from rivven.tls.pki import Authority
 from rivven_cli.exits import CommandFailed, Exit
 from rivven_cli.output import dry_run_option, output_option, report_dry_run, show_one, warn
@@ -39,10 +40,16 @@ KEY_KINDS = ("ecdsa-p256", "ecdsa-p384", "rsa-3072", "rsa-4096")
 PROFILES = ("server", "client", "node")
 REASONS = {
     "key-compromise": "key_compromise",
+    "ca-compromise": "ca_compromise",
     "superseded": "superseded",
     "cessation-of-operation": "cessation_of_operation",
     "affiliation-changed": "affiliation_changed",
     "privilege-withdrawn": "privilege_withdrawn",
+}
+_TOKENS_ENDED = {
+    TokensEnded.NONE: "no token is revoked",
+    TokensEnded.OWN: "its holder's own tokens are revoked for good, and those made for others stay",
+    TokensEnded.ALL: "all tokens that are tied to it are revoked for good, also those made for others",
 }
 
 _STEM = re.compile(r"[A-Za-z0-9][A-Za-z0-9._@-]{0,100}", re.ASCII)
@@ -360,7 +367,8 @@ def renew(
 @click.option(
     "--reason",
     type=click.Choice(tuple(REASONS), case_sensitive=False),
-    help="The revocation reason, which is published in the CRL.",
+    help="The reason, which the CRL publishes. It decides which tokens end: all for a compromise or "
+    "without a reason, none for superseded, and otherwise the holder's own.",
 )
 @click.option(
     "--retire",
@@ -400,7 +408,6 @@ def crl(
     """
 
     from rivven.core.private_files import write_for_service
-    from rivven.tls.crls import issuers_in
 
     if reason is not None and not certificates:
         raise click.UsageError("--reason can only be used with --revoke.")
@@ -410,27 +417,58 @@ def crl(
     issuers = issuers_in(path.read_bytes()) if path.exists() else []
     for file in retired:
         others, issuers = _retire(file, authority, others, issuers)
-    known = {entry.serial_number for entry in entries}
-    for certificate in (_certificate_to_revoke(file, authority) for file in certificates):
-        if certificate.serial_number not in known:
-            entries.append(pki.revoked_entry(certificate, _revocation_reason(reason), now))
-            known.add(certificate.serial_number)
+    effects = [
+        f"{file}: {_add_entry(entries, _certificate_to_revoke(file, authority), reason, now)}"
+        for file in certificates
+    ]
     lifetime = timedelta(days=valid_for)
     try:
         made = pki.revocation_list(authority, entries, number + 1, now, lifetime)
     except pki.PkiError as error:
         raise CommandFailed(str(error), "", Exit.USAGE) from None
-    facts = {"number": number + 1, "revoked": len(entries), "next_update": format_time(now + lifetime)}
+    facts = {
+        "list": str(path),
+        "number": number + 1,
+        "revoked": len(entries),
+        "next_update": format_time(now + lifetime),
+    }
+    if effects:
+        facts["tokens"] = "; ".join(effects) if output == "table" else effects
     if dry_run:
-        report_dry_run(
-            output, f"write {path} with {len(entries)} revoked certificates", {"list": str(path), **facts}
-        )
+        change = f"write {path} with {len(entries)} revoked certificates"
+        report_dry_run(output, "; ".join([change, *effects]), facts)
         return
     try:
         write_for_service(path, _list_pem(*others, made) + pki.certificate_pem(*issuers), public=True)
     except OSError as error:
         raise CommandFailed(f"{path}: {why_failed(error)}", "", Exit.FAILED) from None
-    show_one(output, {"list": str(path), **facts})
+    show_one(output, facts)
+
+
+def _add_entry(
+    entries: list[x509.RevokedCertificate], certificate: x509.Certificate, reason: str | None, now: datetime
+) -> str:
+    """Lists a certificate in `entries`, and says which tokens end.
+
+    One that is listed already gets the new reason only if that ends more, as when a superseded key is stolen.
+    """
+    new = pki.revoked_entry(certificate, _revocation_reason(reason), now)
+    earlier = [entry for entry in entries if entry.serial_number == certificate.serial_number]
+    ended, before = tokens_ended_by(new), max(map(tokens_ended_by, earlier), default=None)
+    if before is not None and (reason is None or ended <= before):
+        return f"it keeps its earlier entry, by which {_effect_on_tokens(certificate, before)}"
+    entries[:] = [entry for entry in entries if entry.serial_number != certificate.serial_number]
+    since = min((entry.revocation_date_utc for entry in earlier), default=now)
+    entries.append(pki.revoked_entry(certificate, _revocation_reason(reason), since))
+    return _effect_on_tokens(certificate, ended)
+
+
+def _effect_on_tokens(certificate: x509.Certificate, ended: TokensEnded) -> str:
+    if not pki.is_authority(certificate):
+        return _TOKENS_ENDED[ended]
+    if ended is TokensEnded.ALL:
+        return "all tokens of this CA's certificates are revoked for good, unless a valid CA has its name"
+    return _TOKENS_ENDED[TokensEnded.NONE]
 
 
 def _dropped_attributes(cert_path: Path, new: x509.Certificate, authority: Authority) -> list[str]:

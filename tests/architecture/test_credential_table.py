@@ -6,6 +6,8 @@ from collections import Counter
 from collections.abc import Iterator
 from importlib import import_module
 
+from cryptography.x509 import ReasonFlags
+
 from rivven.cluster.metadata.revocations import KINDS
 from rivven.identity.tokens.token_service import EXTERNAL_KINDS
 from tests.architecture.source import Module, select
@@ -43,3 +45,4 @@ def test_each_kind_of_credential_has_a_row():
 
 def test_each_kind_of_revocation_has_a_row():
     assert set(KINDS) <= table.ENDINGS.keys()
+    assert {None, *(reason.value for reason in ReasonFlags)} == table.CRL_REASONS.keys()

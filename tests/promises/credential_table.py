@@ -27,6 +27,22 @@ from tests.shipped.issuer import ScriptedIssuer
 TENANT, NAMESPACE = "acme", "acme/prod"
 Works = Callable[[], bool]
 
+NOTHING, OWN, ALL = "nothing", "the holder's own", "also those for others"
+CRL_REASONS = {
+    None: ALL,
+    "unspecified": ALL,
+    "keyCompromise": ALL,
+    "cACompromise": ALL,
+    "superseded": NOTHING,
+    "affiliationChanged": OWN,
+    "cessationOfOperation": OWN,
+    "certificateHold": OWN,
+    "privilegeWithdrawn": OWN,
+    "aACompromise": OWN,
+    "removeFromCRL": OWN,
+}
+"""The tokens that a certificate's entry ends. That of its CA ends all of them, or else nothing."""
+
 
 @dataclass
 class Place:
@@ -122,6 +138,8 @@ class Ending:
     credential: Callable[[Place], Holder]
     end: Callable[[Place, dict[str, Any]], object]
     in_tenants: bool = True
+    ends: str = ALL
+    """Which of the things that were made with it end. The credential itself always does."""
 
 
 def _revoke(place: Place, kind: str, value: str, **more: object) -> None:
@@ -138,6 +156,22 @@ def _leave_provider(place: Place, facts: dict[str, Any]) -> None:
     place.stack.enter_context(place.site.provider_rounds())
 
 
+def _crl(reason: str | None) -> Ending:
+    return Ending(
+        certificate,
+        lambda place, facts: place.site.publish_crl((facts["issued"], reason)),
+        ends=CRL_REASONS[reason],
+    )
+
+
+def _crl_of_issuing_ca(reason: str | None) -> Ending:
+    return Ending(
+        partial(certificate, below_issuing_ca=True),
+        lambda place, facts: place.site.publish_crl((facts["authority"], reason)),
+        ends=ALL if CRL_REASONS[reason] == ALL else NOTHING,
+    )
+
+
 ENDINGS = {
     "certificate-fingerprint": Ending(
         certificate,
@@ -149,11 +183,13 @@ ENDINGS = {
     "deny-list": Ending(
         certificate, lambda place, facts: place.site.deny(f"sha256:{facts['files'].fingerprint}")
     ),
-    "crl": Ending(certificate, lambda place, facts: place.site.publish_crl(facts["issued"])),
-    "crl-of-issuing-ca": Ending(
-        partial(certificate, below_issuing_ca=True),
-        lambda place, facts: place.site.publish_crl(facts["authority"]),
-    ),
+    "crl": _crl(None),
+    **{f"crl-{reason}": _crl(reason) for reason in ("keyCompromise", "superseded", "affiliationChanged")},
+    "crl-of-issuing-ca": _crl_of_issuing_ca(None),
+    **{
+        f"crl-of-issuing-ca-{reason}": _crl_of_issuing_ca(reason)
+        for reason in ("cACompromise", "superseded", "cessationOfOperation")
+    },
     "jwt-id": Ending(jwt, lambda place, facts: _revoke(place, "jwt-id", facts["name"])),
     "jwt-subject": Ending(jwt, _revoke_subject),
     "user-disabled": Ending(
@@ -198,10 +234,31 @@ def rotated_token(place: Place, holder: Holder) -> Iterator[Holder]:
         yield _bearer(place, "token", made["token"], id=token_id)
 
 
-def delegation_token(place: Place, holder: Holder) -> Iterator[Holder]:
+def token_for_another(place: Place, holder: Holder) -> Iterator[Holder]:
+    if holder.web and holder.kind == "certificate":
+        owner = f"User:{password(place).facts['name']}"
+        made = done(holder.web, "POST", "/v1/tokens", {"name": fresh(), "owner": owner})
+        yield _bearer(place, "token", made["token"], id=made["info"]["id"])
+
+
+def rotated_token_of_another(place: Place, holder: Holder) -> Iterator[Holder]:
+    """Its owner makes it with a password, so only the rotation ties it to the holder's certificate."""
+    if holder.web and holder.kind == "certificate":
+        token_id = next(api_token(place, password(place))).facts["id"]
+        made = done(holder.web, "POST", f"/v1/tokens/{token_id}/rotate")
+        yield _bearer(place, "token", made["token"], id=token_id)
+
+
+def delegation_token_for_another(place: Place, holder: Holder) -> Iterator[Holder]:
+    if holder.kind == "certificate":
+        owner = password(place).facts["name"]
+        yield from delegation_token(place, holder, owner_principal_type="User", owner_principal_name=owner)
+
+
+def delegation_token(place: Place, holder: Holder, **terms: str) -> Iterator[Holder]:
     if _manages_tokens(holder):
         with holder.connect() as client:
-            made = delegation.made(client)
+            made = delegation.made(client, **terms)
 
         def connect() -> Client:
             with ExitStack() as unless_logged_in:
@@ -280,7 +337,16 @@ def http_request(place: Place, holder: Holder) -> Iterator[Works]:
         yield lambda: _status(partial(web.get, "/v1/whoami")) == 200
 
 
-MAKERS = (api_token, rotated_token, delegation_token, bridge_token, runner_token, exchanged_token)
+FOR_OTHERS = (token_for_another, rotated_token_of_another, delegation_token_for_another)
+MAKERS = (
+    api_token,
+    rotated_token,
+    delegation_token,
+    bridge_token,
+    runner_token,
+    exchanged_token,
+    *FOR_OTHERS,
+)
 USES = (kafka_session, console_session, kafka_login, http_request)
 
 
@@ -290,6 +356,14 @@ def descendants(place: Place, holder: Holder, name: str) -> Iterator[tuple[str, 
     for maker in MAKERS:
         for made in maker(place, holder):
             yield from descendants(place, made, f"{name} > {maker.__name__}")
+
+
+def survives(name: str, way: Ending) -> bool:
+    """Whether the descendant of this name outlives that ending."""
+    _credential, *makers = name.split(" > ")
+    if not makers or way.ends == ALL:
+        return False
+    return way.ends == NOTHING or makers[0] in [maker.__name__ for maker in FOR_OTHERS]
 
 
 # -- what the source has -------------------------------------------------------------------------------------

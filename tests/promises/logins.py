@@ -13,7 +13,7 @@ from tests.conformance.bearer import put
 from tests.conformance.client import Client, fresh
 from tests.conformance.scram import SCRAM, scram_hash
 from tests.conformance.web import Web
-from tests.shipped.authority import DAY_S, Authority, Issued
+from tests.shipped.authority import DAY_S, Authority, Issued, Listed
 from tests.shipped.broker import QUICK_DECOYS, ShippedBroker
 from tests.shipped.client_certificates import ClientFiles
 from tests.shipped.connection import Account, Connection
@@ -81,7 +81,7 @@ class Site:
         self.ca = directory / "root.crt"
         self.ca.write_bytes(self.root.pem)
         self.always_denied = self.clients.issue("always-denied")
-        self._revoked: list[Issued | Authority] = []
+        self._revoked: list[Listed] = []
         self._lists = 0
         self.serve(self.root.issue())
         self.trust(self.clients, self.partners)
@@ -142,7 +142,7 @@ class Site:
             "".join(each.pem.decode() for each in (*authorities, self.without_crl)),
         )
 
-    def publish_crl(self, *revoked: Issued | Authority, seconds: float = DAY_S) -> None:
+    def publish_crl(self, *revoked: Listed, seconds: float = DAY_S) -> None:
         self._revoked += revoked
         self._lists += 1
         crl = self.clients.crl(*self._revoked, begin=self._lists - 60, seconds=seconds)

@@ -25,6 +25,7 @@ from rivven.protocol.api import ApiKey
 from rivven.protocol.scram import client_first, parse_server_first
 from rivven.rights.authorizer import Subject
 from rivven.types import Operation, Principal, ResourceType
+from tests.cli.in_process import run_command
 from tests.conformance import bearer, delegation
 from tests.conformance.client import Client, batch, fresh
 from tests.conformance.live import is_refused
@@ -568,6 +569,48 @@ def test_crl_revokes_the_tokens_of_its_certificates_and_no_others(site, keep):
     assert_token_is_refused(site, token)
     assert site.web.get(f"/v1/tokens/{token['info']['id']}").json["state"] == "revoked"
     assert site.web.with_token(kept["token"]).get(WHOAMI).status == 200
+
+
+@pytest.mark.medium
+def test_token_for_another_warns_of_its_tie_survives_a_renewal_and_follows_a_rotation(site):
+    name, owner = fresh(), f"User:{fresh()}"
+    old, new = (site.clients.issue(name) for _ in range(2))
+    with_old, with_new = (site.web.with_certificate(site.files(each)) for each in (old, new))
+    assert site.web.post("/v1/roles/admin/members", {"members": [f"user:x509:{name}"]}).status < 300
+    left, moved = (new_token(with_old, owner=owner) for _ in range(2))
+    tie = left["info"]["certificate"]
+    assert (tie["holder"], int(tie["serial"], 16)) == (f"User:x509:{name}", old.certificate.serial_number)
+    assert tie["serial"] in left["owner_warning"]
+    assert new_token(with_old)["owner_warning"] == ""
+    assert "certificate" not in new_token(site.web, owner=owner)["info"]
+
+    with site.expect_recheck("crl_path changed"):
+        site.publish_crl((old, "superseded"))
+    assert_certificate_is_refused(site, site.files(old))
+    assert site.web.with_token(left["token"]).get(WHOAMI).status == 200
+
+    moved = with_new.post(f"/v1/tokens/{moved['info']['id']}/rotate", {}).json
+    assert f"{new.certificate.serial_number:x}" in moved["owner_warning"]
+    site.publish_crl((old, "keyCompromise"))  # Its second entry
+    site.broker.until(lambda: site.web.with_token(left["token"]).get(WHOAMI).status == 401)
+    assert site.web.with_token(moved["token"]).get(WHOAMI).status == 200
+
+
+@pytest.mark.medium
+def test_commands_and_the_log_tell_of_a_tie_to_somebody_elses_certificate(site):
+    name, owner = fresh(), fresh()
+    issued = site.clients.issue(name)
+    serial = f"{issued.certificate.serial_number:x}"
+    assert site.web.post("/v1/roles/admin/members", {"members": [f"user:x509:{name}"]}).status < 300
+    connection = site.connection(MTLS).with_certificate(site.files(issued))
+    login = connection.librdkafka_file(site.directory / f"{name}.properties")
+    command = ["--command-config", str(login), "--admin-url", site.web.url, "auth", "token"]
+    for words in ["create", "--name", name, "--owner", owner], ["rotate", name]:
+        assert f"(serial number {serial})" in run_command([*command, *words]).err
+    assert f"{serial} of User:x509:{name}" in run_command([*command, "list", "--owner", owner]).out
+    with Client(connection) as client:
+        made = delegation.made(client, owner_principal_type="User", owner_principal_name=owner)
+    site.broker.until(lambda: f"{made.token_id} of User:{owner}: the token is tied" in site.broker.logged())
 
 
 def test_renewed_server_certificate_is_served_on_every_listener_and_drops_no_client(site, admin):

@@ -1,4 +1,4 @@
-"""Whichever way a credential ends, all that was made with it ends too, and nothing else."""
+"""Whichever way a credential ends, what was made with it ends as the table says, and nothing else."""
 
 from __future__ import annotations
 
@@ -62,6 +62,10 @@ def test_ended_credential_ends_all_that_was_made_with_it(places, ending, realm):
         ]
         assert [name for name, works in checks.items() if not works()] == []
 
+        staying = {
+            name: checks.pop(name) for name in list(checks) if table.survives(name.split(": ")[0], way)
+        }
+
         way.end(place, holder.facts)
 
         sessions = [works for name, works in checks.items() if name.endswith("kafka_session")]
@@ -70,7 +74,9 @@ def test_ended_credential_ends_all_that_was_made_with_it(places, ending, realm):
         listed = {token["id"]: token for token in done(place.admin, "GET", "/v1/tokens?limit=1000")["items"]}
         for name, each in made.items():
             if token := listed.get(each.facts.get("id")):
-                assert token["state"] == "revoked" or token["refused"], name
+                ended = token["state"] == "revoked" or bool(token["refused"])
+                assert ended != table.survives(name, way), name
+        assert [name for name, works in staying.items() if not works()] == []
         assert all(works() for works in spared)
 
 

@@ -157,13 +157,13 @@ class Authority:
 
     def crl(
         self,
-        *revoked: Issued | Authority,
+        *revoked: Listed,
         begin: float = -60.0,
         seconds: float = DAY_S,
         extensions: Sequence[Extension] = (),
         signed_by: Key | None = None,
     ) -> bytes:
-        """A revocation list, PEM."""
+        """A revocation list, PEM. An entry has a reason if it is given as a pair."""
         builder = (
             x509.CertificateRevocationListBuilder()
             .issuer_name(self.name)
@@ -171,13 +171,20 @@ class Authority:
             .next_update(_moment(seconds))
             .add_extension(self.key_identifier, critical=False)
         )
-        for item in revoked:
+        for listed in revoked:
+            item, reason = listed if isinstance(listed, tuple) else (listed, None)
             entry = x509.RevokedCertificateBuilder().serial_number(item.certificate.serial_number)
+            if reason is not None:
+                entry = entry.add_extension(x509.CRLReason(x509.ReasonFlags(reason)), critical=False)
             builder = builder.add_revoked_certificate(entry.revocation_date(_moment(begin)).build())
         for extension, critical in extensions:
             builder = builder.add_extension(extension, critical)
         signed = builder.sign(signed_by or self.key, hashes.SHA256())
         return signed.public_bytes(serialization.Encoding.PEM)
+
+
+Listed = Issued | Authority | tuple[Issued | Authority, str | None]
+"""An entry of a revocation list, alone or with its reason as RFC 5280 spells it."""
 
 
 def point(url: str | None = None, **narrowed: Any) -> Extension:

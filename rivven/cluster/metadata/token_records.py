@@ -41,6 +41,10 @@ class TokenOrigin(Struct, frozen=True):
 
     `kind` is jwt (`id` its ``jti``, then ``iss``, ``sub``, ``iat``) or certificate (`id` its SHA-256
     fingerprint in hex, its issuer, serial in hex): the members of `types.Revocable`.
+
+    A certificate's `subject` is its distinguished name, which no revocation needs. If its holder is not both
+    the token's creator and owner, it is the holder's principal instead. A field of its own would be lost on
+    nodes before 0.9.2.
     """
 
     kind: str
@@ -107,6 +111,16 @@ class Token(Struct, frozen=True):
     def external_owner(self) -> bool:
         """Whether the owner is known to log in from outside. Otherwise it may be a future local user."""
         return not self.local_owner and (self.creator == self.owner or self.owner_groups is not None)
+
+    @property
+    def certificate_holder(self) -> Principal | None:
+        """Whose certificate the token is tied to, or None if it is tied to none."""
+        if self.origin is None or self.origin.kind != "certificate":
+            return None
+        if self.origin.subject.startswith("User:"):  # No distinguished name begins like that.
+            return Principal.parse(self.origin.subject)
+        # Before 0.9.2 only the owner's rotation moved the tie, and left no trace of who had rotated.
+        return self.owner if self.version > 1 and self.external_owner else self.creator
 
     @property
     def external_groups(self) -> GroupSets:

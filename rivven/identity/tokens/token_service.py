@@ -104,11 +104,50 @@ def token_origin(credential: Credential) -> TokenOrigin | None:
     )
 
 
-def _origin_for(owner: Principal, made_with: Credential) -> TokenOrigin | None:
+def _origin_for(owner: Principal, creator: Principal, made_with: Credential) -> TokenOrigin | None:
     """A directory's password, like a local one, does not tie a token for somebody else to its maker."""
     if made_with.kind == PROVIDER and made_with.id != owner.name:
         return None
-    return token_origin(made_with)
+    return token_origin(made_with) if creator == owner else _origin_held_by(creator, made_with)
+
+
+def _origin_after_rotation(token: Token, by: Principal, made_with: Credential) -> TokenOrigin | None:
+    """The new tie of a rotated token, or None if it keeps the one that it has."""
+    if by == token.owner == token.creator:
+        return token_origin(made_with)
+    if by == token.owner or (made_with.kind == "certificate" and _others_may_tie(token)):
+        return _origin_held_by(by, made_with)
+    return None
+
+
+def _others_may_tie(token: Token) -> bool:
+    """A token that its owner has made with an external credential must go on ending with that credential,
+    and a runner's token with its transform."""
+    if token.origin is None:
+        return True
+    if token.origin.kind == TRANSFORM:
+        return False
+    return token.creator != token.owner or token.certificate_holder not in (None, token.owner)
+
+
+def _origin_held_by(holder: Principal, made_with: Credential) -> TokenOrigin | None:
+    """The origin, with whose certificate it is; see `Token.certificate_holder`."""
+    origin = token_origin(made_with)
+    if origin is None or origin.kind != "certificate":
+        return origin
+    return replace(origin, subject=str(holder))
+
+
+def tie_warning(token: Token) -> str:
+    """The warning for a token that is tied to the certificate of somebody other than its owner, or ""."""
+    holder = token.certificate_holder
+    if token.origin is None or holder is None or holder == token.owner:
+        return ""
+    return (
+        f"the token is tied to the certificate of user:{holder.name} (serial number {token.origin.serial}),"
+        " and is revoked for good if a CRL lists that as compromised or without a reason; to avoid the tie,"
+        " create the token while you are logged in with a password"
+    )
 
 
 async def visible_tokens(access: Access, tokens: Iterable[Token]) -> list[Token]:
@@ -224,7 +263,7 @@ class TokenService:
             allowed_cidrs=terms.allowed_cidrs,
             local_owner=user is not None,
             owner_groups=groups if self.owners.stores_groups else None,
-            origin=_origin_for(owner, terms.made_with),
+            origin=_origin_for(owner, terms.creator.plain, terms.made_with),
             namespace="" if namespace is None else namespace.name,
             namespace_number=0 if namespace is None else namespace.number,
             consent=terms.consent,
@@ -255,8 +294,7 @@ class TokenService:
             return False
         if token.local_owner or self.owners.local_user(token.owner) is not None:
             return False
-        by_certificate = token.origin is not None and token.origin.kind == "certificate"
-        return not (by_certificate and token.creator == token.owner)  # A certificate states no groups.
+        return not token.certificate_holder == token.creator == token.owner  # A certificate states no groups.
 
     async def renew(self, secret: bytes, by: Principal, period_ms: int) -> Token:
         """Sets the expiry of the token that has this secret to `period_ms` from now, which may be earlier
@@ -278,15 +316,22 @@ class TokenService:
         return token
 
     async def rotate(
-        self, token_id: str, overlap_ms: int, made_with: Credential = NO_CREDENTIAL, *, dry_run: bool = False
+        self,
+        token_id: str,
+        overlap_ms: int,
+        made_with: Credential = NO_CREDENTIAL,
+        *,
+        by: Principal | None = None,
+        dry_run: bool = False,
     ) -> tuple[Token, NewToken]:
         """Give a token a new secret. Raises RivvenError if it does not exist or is no longer valid.
 
-        `made_with` is the credential of the owner's session. The token then depends on that identity.
+        `made_with` is the credential of `by`, which is the owner by default. It may become the token's tie.
         """
         new = NewToken(token_id, self._entropy(SECRET_BYTES))
         secret = await self._hash_secret(new.secret, self._salt_of(token_id))
-        origin = token_origin(made_with)
+        old = self._tokens.find(token_id)
+        origin = None if old is None else _origin_after_rotation(old, (by or old.owner).plain, made_with)
         command, metadata = RotateToken(token_id, secret, overlap_ms, origin), self._metadata
         token: Token = await (
             metadata.dry_run(command, self.now_ms()) if dry_run else metadata.submit(command)

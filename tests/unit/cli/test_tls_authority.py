@@ -13,6 +13,7 @@ from cryptography import x509
 from rivven.testing.canary import leaks
 from rivven_cli.exits import Exit
 from rivven_cli.main import run
+from tests.shipped.authority import Authority, Issued
 
 PASSPHRASE = "Canary-88-open-sesame"
 
@@ -203,3 +204,39 @@ def test_tls_crl_keeps_lists_of_other_cas_and_refuses_foreign_certificates(
     assert run(["tls", "init-ca", "--cn", "Example CA", "--force"]) == 0
     assert run(["tls", "crl"]) == Exit.CONFIG, "the same name with another key"
     assert "signed with another key" in capsys.readouterr().err
+
+
+def test_tls_crl_says_which_tokens_end_and_only_tightens_a_reason(
+    authority: Path, capsys: pytest.CaptureFixture[str]
+) -> None:
+    def revoke(*options: str) -> tuple[str, list[str]]:
+        """What the command says, and the reasons in the file."""
+        capsys.readouterr()
+        assert run(["tls", "crl", "--revoke", "pki/alice.crt", *options]) == 0
+        entries = x509.load_pem_x509_crl((authority / "ca.crl").read_bytes())
+        return capsys.readouterr().out, [each.extensions[0].value.reason.value for each in entries]
+
+    assert run(["tls", "issue", "--cn", "alice", "--profile", "client"]) == run(["tls", "crl"]) == 0
+    for options, said, listed in (
+        (["--dry-run"], "all tokens", []),
+        (["--reason", "superseded"], "no token", ["superseded"]),
+        ([], "earlier entry, by which no token", ["superseded"]),
+        (["--reason", "affiliation-changed"], "own tokens", ["affiliationChanged"]),
+        (["--reason", "key-compromise", "-o", "json"], "all tokens", ["keyCompromise"]),
+        (["--reason", "superseded"], "earlier entry, by which all tokens", ["keyCompromise"]),
+    ):
+        printed, reasons = revoke(*options)
+        assert said in printed and reasons == listed, options
+
+
+@pytest.mark.parametrize(
+    ("reason", "said"), [("cessation-of-operation", "no token"), ("ca-compromise", "all tokens")]
+)
+def test_tls_crl_says_that_only_a_compromised_ca_ends_tokens(
+    tmp_path: Path, capsys: pytest.CaptureFixture[str], reason: str, said: str
+) -> None:
+    root = Authority()
+    Issued(root.certificate, root.key).write(tmp_path, "ca")
+    (issuing := tmp_path / "issuing.crt").write_bytes(Authority("issuing", root).pem)
+    assert run(["tls", "crl", "--dir", str(tmp_path), "--revoke", str(issuing), "--reason", reason]) == 0
+    assert said in capsys.readouterr().out

@@ -27,11 +27,16 @@ from rivven.errors import ErrorCode, RivvenError
 from rivven.http.admin.pagination import Listing, PageQuery, page
 from rivven.http.admin.problem_details import not_found
 from rivven.http.admin.routes import AdminRequest, AnyRoute, Route, forbidden_problem, tenant_only_field
-from rivven.identity.authenticator import NO_CREDENTIAL
 from rivven.identity.name_lookup import Who
 from rivven.identity.tokens.token_authentication import canonical_range
 from rivven.identity.tokens.token_format import NewToken
-from rivven.identity.tokens.token_service import TokenService, TokenTerms, may_manage_tokens, visible_tokens
+from rivven.identity.tokens.token_service import (
+    TokenService,
+    TokenTerms,
+    may_manage_tokens,
+    tie_warning,
+    visible_tokens,
+)
 from rivven.rights.rbac import parse_scope
 from rivven.rights.roles import RoleDirectory
 from rivven.text import token_id_in
@@ -51,6 +56,15 @@ _GROUPS_NAMED = 5
 
 SEE = Filter("its owner, or describe-tokens on the owner, or describe on the token")
 CHANGE = Filter("its owner, or create-tokens on the owner; never with a token")
+
+
+class TiedCertificate(BaseModel):
+    """The client certificate that a token is tied to. Revoking the certificate can end the token."""
+
+    holder: str = Field(description="Who logged in with it, to create or rotate the token.")
+    issuer: str
+    serial: str = Field(description="In hexadecimal.")
+    fingerprint: str = Field(description="SHA-256, in hexadecimal.")
 
 
 class TokenInfo(BaseModel):
@@ -85,6 +99,11 @@ class TokenInfo(BaseModel):
         description="It is active, its owner's groups are unknown, and some group may be denied.",
     )
     derived_from: str = Field(default="", description="For a transform's runner: the deployer's token.")
+    certificate: TiedCertificate | None = Field(
+        default=None,
+        description="The client certificate that it is tied to.",
+        exclude_if=lambda value: value is None,
+    )
 
 
 class TokenSecret(BaseModel):
@@ -99,7 +118,9 @@ class TokenSecret(BaseModel):
         default="", description="Says so if a new token has all its owner's rights, or an unknown role."
     )
     owner_warning: str = Field(
-        default="", description="Says so if the owner's groups give it nothing, or the owner is misspelt."
+        default="",
+        description="Says so if the owner's groups give it nothing, the owner is misspelt,"
+        " or it is tied to somebody else's certificate.",
     )
 
 
@@ -213,14 +234,15 @@ def _change_routes(tokens: TokenService, roles: RoleDirectory, limits: Callable[
 
     async def rotate(call: AdminRequest[RotationRequest]) -> TokenSecret:
         token = _find_changeable_token(call, tokens)
-        own = token.owner == call.subject.principal.plain  # Only the owner's credential backs a token.
-        if own and not call.access.may_create_token(token.owner):
+        by = call.subject.principal
+        if token.owner == by.plain and not call.access.may_create_token(token.owner):
             raise forbidden_problem()
-        made_with = call.identity.credential if own else NO_CREDENTIAL
         token, new = await tokens.rotate(
-            token.token_id, call.body.overlap_ms, made_with, dry_run=call.dry_run
+            token.token_id, call.body.overlap_ms, call.identity.credential, by=by, dry_run=call.dry_run
         )
-        return _secret_response(_detailed_token_info(token, tokens, limits), new)
+        made = _secret_response(_detailed_token_info(token, tokens, limits), new)
+        made.owner_warning = tie_warning(token)
+        return made
 
     async def revoke(call: AdminRequest) -> TokenInfo:
         token = _find_changeable_token(call, tokens)
@@ -284,7 +306,8 @@ async def _create_token(
     token, new = await tokens.issue(_token_terms(call, owner))
     call.made = f"delegation-token:{token.token_id}"
     made = _secret_response(_detailed_token_info(token, tokens, limits), new)
-    made.owner_warning = _owner_warning(tokens.owners.with_pending_changes(token), made.info, who)
+    warnings = _owner_warning(tokens.owners.with_pending_changes(token), made.info, who), tie_warning(token)
+    made.owner_warning = "; ".join(filter(None, warnings))
     return _add_scope_warning(made, roles)
 
 
@@ -410,4 +433,14 @@ def _token_info(token: Token, now_ms: int) -> TokenInfo:
         last_used_at_ms=token.last_used_ms,
         last_used_from=token.last_used_from,
         owner_groups=sorted({group for groups in token.external_groups for group in groups}),
+        certificate=_tied_certificate(token),
+    )
+
+
+def _tied_certificate(token: Token) -> TiedCertificate | None:
+    origin, holder = token.origin, token.certificate_holder
+    if origin is None or holder is None:
+        return None
+    return TiedCertificate(
+        holder=str(holder), issuer=origin.issuer, serial=origin.serial, fingerprint=origin.id
     )

@@ -3,9 +3,10 @@
 from __future__ import annotations
 
 import pytest
+from msgspec.structs import replace
 
 from rivven.cluster.metadata.revocations import Revocation, Revocations, Revoke
-from rivven.cluster.metadata.token_records import TokenOrigin
+from rivven.cluster.metadata.token_records import OwnerGroups, TokenOrigin
 from rivven.core.tasks import Tasks
 from rivven.errors import ErrorCode, RivvenError
 from rivven.identity.authenticator import Authenticated, Credential, Rejected
@@ -78,6 +79,50 @@ async def test_token_records_the_jwt_or_certificate_that_it_was_created_with(wor
     assert rotated.origin == of_jwt.origin
     renewed, _ = await world.service.rotate(of_jwt.token_id, 0, CERTIFICATE)
     assert renewed.origin == of_certificate.origin
+
+
+OPS, AUDITOR = Principal("User", "ops"), Principal("User", "auditor")
+NEWER = Credential("certificate", "cd" * 32, 0, "CN=CA", serial="b40")
+
+
+@pytest.mark.parametrize(
+    ("creator", "made_with", "by", "rotated_with", "holder"),
+    [
+        (OPS, CERTIFICATE, OPS, NEWER, OPS),
+        (OPS, CERTIFICATE, AUDITOR, NEWER, AUDITOR),
+        (OPS, CERTIFICATE, ALICE, NEWER, ALICE),
+        (OPS, JWT, OPS, NEWER, OPS),
+        (ALICE, Credential("password", "alice", 1), OPS, NEWER, OPS),
+        (OPS, CERTIFICATE, OPS, Credential("password", "ops", 1), None),
+        (OPS, CERTIFICATE, OPS, JWT, None),
+        (ALICE, CERTIFICATE, OPS, NEWER, None),
+        (ALICE, JWT, OPS, NEWER, None),
+        (ALICE, Credential("provider", "alice"), OPS, NEWER, None),
+        (OPS, Credential("transform", "copy"), OPS, NEWER, None),
+    ],
+)
+async def test_rotation_moves_the_tie_to_a_holder_or_keeps_it(
+    world, creator, made_with, by, rotated_with, holder
+):
+    token, _ = await world.issue(creator=creator, made_with=made_with)
+    rotated, _ = await world.service.rotate(token.token_id, 0, rotated_with, by=by)
+    if holder is None:
+        assert (rotated.origin, rotated.certificate_holder) == (token.origin, token.certificate_holder)
+    else:
+        assert (rotated.origin.serial, rotated.certificate_holder) == (NEWER.serial, holder)
+        again, _ = await world.service.rotate(token.token_id, 0, CERTIFICATE, by=OPS)
+        assert (again.origin.serial, again.certificate_holder) == (CERTIFICATE.serial, OPS)
+
+
+async def test_holder_of_a_token_that_an_earlier_release_has_stored(world: TokenWorld) -> None:
+    token, _ = await world.issue()
+    own = replace(token, origin=TokenOrigin("certificate", "ab" * 32, "CN=CA", "CN=somebody", "a3f"))
+    for_another = replace(own, creator=OPS, local_owner=False, owner_groups=OwnerGroups((), (), 0))
+    assert (own.certificate_holder, for_another.certificate_holder) == (ALICE, OPS)
+    rotated = replace(for_another, version=2)
+    assert rotated.certificate_holder == ALICE, "the owner may have rotated it with a certificate"
+    assert replace(rotated, local_owner=True).certificate_holder == OPS
+    assert replace(rotated, owner_groups=None).certificate_holder == OPS, "the owner has never logged in"
 
 
 async def test_renew_and_expire_find_a_token_by_its_secret(world: TokenWorld) -> None:

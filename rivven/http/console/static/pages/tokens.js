@@ -6,6 +6,7 @@ import { list } from "../views.js";
 
 const principal = (name) => (name ? `User:${name.replace(/^user:/i, "")}` : null);
 const userName = (text) => text.replace(/^User:/, "");
+const tie = ({ serial, holder }) => `tied to the certificate ${serial} of ${userName(holder)}`;
 
 async function revealed(made) {
   if (!made) return;
@@ -50,7 +51,7 @@ export default function tokens(page) {
   }
   const actions = (token) => [rows.button("Rotate", () => rotate(token)), rows.button("Revoke", () => revoke(token))];
   const rows = list(load, [
-    ["Token", (token) => [token.name, detail(token.id)]],
+    ["Token", (token) => [token.name, detail(token.id), token.certificate && detail(tie(token.certificate))]],
     ["Owner", (token) => [userName(token.owner), token.creator !== token.owner && detail(`created by ${userName(token.creator)}`)]],
     ["State", (token) => (token.refused ? [badge(token.suspended ? "suspended" : "refused", "bad"), ` ${token.refused}`] : badge(token.state, token.state === "active" ? "good" : "bad")), "short"],
     ["Scope", (token) => [token.scope ? badges(token.scope) : muted("as its owner"), detail(token.allowed_cidrs.join(", "))]],
