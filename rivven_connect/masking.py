@@ -43,14 +43,22 @@ class Masking:
         self._values = _Masks(masks, self._token_key)
         self._keys = _Masks([mask for mask in masks if mask.key != "clear"], self._token_key)
 
-    def unknown_fields(self, columns: Iterable[str]) -> list[str]:
-        """Returns the masked fields that match no column. A JSON pointer matches by its first step."""
+    def unknown_fields(self, columns: Iterable[str], *, as_paths: bool = True) -> list[str]:
+        """Returns the masked fields that match no column. A JSON pointer matches by its first step. With
+        `as_paths`, a column with dots in its name is also a path.
+        """
         names = set(columns)
+        selection = Selection([Selector("", MaskField(fields=tuple(self._fields)), {}, {})])
+        for name in names:
+            if as_paths and "." in name:
+                selection.root.field((name,), ())
+        reached = {field for _, _, field in selection.reached}
         steps = {"*", *map(_escape_pointer_step, names)}
         return [
             field
             for field in self._fields
-            if not (field.split("/")[1] in steps if field.startswith("/") else field in names)
+            if field not in reached
+            and not (field.split("/")[1] in steps if field.startswith("/") else field in names)
         ]
 
     def value_converter(self, table: str, column: str, form: ValueForm) -> Convert:

@@ -7,6 +7,9 @@ Dotted paths, `metadata.tags` and the versions outside a rule's subjects select 
 applies only to fields that would otherwise stay unmasked. Stored rules were written when these selected
 nothing, and a pattern such as `{last4}` must not replace the `****` that such a rule already gives.
 
+A name with dots in the data, such as MongoDB's `cards.0.number`, is read twice: as one name, and as the path
+that it spells. The second reading selects weakly too, and excepts nothing.
+
 Terms
 -----
 - A `Selector` is one mask rule. It names fields in four ways: by a *name*, which matches at any depth; by a
@@ -18,7 +21,7 @@ Terms
 - A `_Step` is a node in the tree of pointers or dotted paths. A spot's steps are the paths that have matched
   so far, and may go on below it.
 
-A spot is identified by its covers, one for each rule, and its steps. `Selection.below` is the only
+A spot is identified by its covers, one for each rule, and its steps. `Selection.below` is the
 transition: it collects the effects on a child, applies them to the parent's covers, and advances the steps.
 Where there is doubt, more is masked: a field's other names and an array index can select, but never except.
 """
@@ -47,6 +50,8 @@ _SELECTS: Final = 0
 _EXCEPTS: Final = 1
 _NAMES_A_PATTERN: Final = 2
 _INDEX: Final = re.compile(r"\[(?:\*|[0-9]*)\]")
+_INDEX_IN_DATA: Final = re.compile(rb"\[([0-9]+)\]")
+_DOT: Final = 46
 
 
 def dotted_names(field: str) -> list[str]:
@@ -118,6 +123,14 @@ def _apply_effect(cover: _Cover, effect: _Effect) -> _Cover:
     )
 
 
+def _with_path_reading(own: _Cover, as_path: _Cover) -> _Cover:
+    """Returns how a rule treats a name with dots, given how it treats it as a name and as a path."""
+    if own.selected or own.weakly_selected or not (as_path.selected or as_path.weakly_selected):
+        return own
+    pattern = as_path.pattern if as_path.selected else as_path.weak_pattern
+    return _Cover(False, own.rest, own.pattern, True, pattern)
+
+
 class _Step:
     """A node in the tree of all pointers, or of all dotted paths. A dotted path passes through arrays."""
 
@@ -158,15 +171,29 @@ class Spot:
         names take no memory.
         """
         self._item: Spot | None = None
+        self._parts: dict[bytes, Spot] = {}
+        """The spots that the parts of a name with dots lead to."""
+        self._joined: dict[Spot, Spot] = {}
 
     def field(self, names: tuple[str, ...], identities: tuple[str, ...]) -> Spot:
         """Returns the `Spot` (position in the tree of selected fields) of a field that a schema declares,
         given its name and aliases. The caller should cache the result.
         """
-        return self._selection.below(self, [name.encode() for name in names], identities, False)
+        encoded = [name.encode() for name in names]
+        spot = self._selection.below(self, encoded, identities, False)
+        for name in encoded:
+            if _has_dot(name, 0, len(name)):
+                spot = spot._joined_with(self._at_path(name))
+        return spot
 
     def member(self, data: bytes, start: i64, end: i64) -> Spot:
         """Returns the `Spot` (field tree position) of the object member or map entry `data[start:end]`."""
+        spot = self._named(data, start, end)
+        if self._selection.has_names and _has_dot(data, start, end):
+            return spot._joined_with(self._at_path(data[start:end]))
+        return spot
+
+    def _named(self, data: bytes, start: i64, end: i64) -> Spot:
         if self._bits & _name_bit(data, start, end):
             name = data[start:end]
             known = self._members.get(name)
@@ -180,6 +207,35 @@ class Spot:
         if other is None:
             other = self._other = self._selection.below(self, [], (), False)
         return other
+
+    def _at_path(self, name: bytes) -> Spot:
+        """Follows a name such as `cards.0.number` or `cards[0].number` as if its value were nested."""
+        if b"[" in name:
+            name = _INDEX_IN_DATA.sub(rb".\1", name).removeprefix(b".")
+        spot, start = self, 0
+        while (end := name.find(b".", start)) >= 0:  # `split` would multiply the size of a name of dots.
+            spot, start = spot._at_part(name[start:end]), end + 1
+        return spot._at_part(name[start:])
+
+    def _at_part(self, part: bytes) -> Spot:
+        # A number may be an array's index or a member's name, so it counts as both.
+        is_index = part.isdigit()
+        is_mentioned = part in self.pointed or part in self._selection.by_name
+        # No part has a dot, so these two keys can stand for all the parts that no rule mentions.
+        key = part if is_mentioned else b".0" if is_index else b"."
+        spot = self._parts.get(key)
+        if spot is None:
+            self._selection.count_cached_step()
+            names = [part] if is_mentioned else []
+            spot = self._parts[key] = self._selection.below(self, names, (), is_index, excepts=False)
+        return spot
+
+    def _joined_with(self, as_path: Spot) -> Spot:
+        spot = self._joined.get(as_path)
+        if spot is None:
+            self._selection.count_cached_step()
+            spot = self._joined[as_path] = self._selection.join_readings(self, as_path)
+        return spot
 
     def item(self) -> Spot:
         """Returns the `Spot` (position in the tree of selected fields) that all items of an array share."""
@@ -204,6 +260,15 @@ def _other_names(
 ) -> list[bytes]:
     """Return the names that a field has in other versions of its schema, without its `own` names."""
     return [name for each in identities for name in by_identity.get(each, []) if name not in own]
+
+
+def _has_dot(data: bytes, at: i64, end: i64) -> bool:
+    while at < end:  # Compiled, this loop is faster than a call of `find`.
+        byte: i64 = data[at]
+        if byte == _DOT:
+            return True
+        at += 1
+    return False
 
 
 def _name_bit(data: bytes, start: i64, end: i64) -> i64:
@@ -265,6 +330,8 @@ class Selection:
             self.by_name.setdefault(name, [])
         for name in self.by_name:
             self.name_bits |= _name_bit(name, 0, len(name))
+        self.has_names = bool(self.by_name or self._pointers.next or self._dotted_from_root.next)
+        """Whether any rule goes by the names of fields."""
         covers = [
             _Cover(False, selector.config.except_ is not None, PLAIN_MASK, False, PLAIN_MASK)
             for selector in selectors
@@ -316,10 +383,12 @@ class Selection:
             step = step.next.setdefault(name.encode(), _Step(True))
         step.effects.append(effect)
 
-    def below(self, spot: Spot, names: list[bytes], identities: tuple[str, ...], item: bool) -> Spot:
+    def below(
+        self, spot: Spot, names: list[bytes], identities: tuple[str, ...], item: bool, excepts: bool = True
+    ) -> Spot:
         """Return the next state of the field selection when a walker descends from `spot` to a child: an
         array's item if `item`, or else the field with these `names` and `identities`. A field that no rule
-        mentions needs neither.
+        mentions needs neither. Without `excepts`, the rules' `except` entries are ignored.
         """
         effects = [effect for identity in identities for effect in self._by_identity.get(identity, [])]
         # Consumers resolve a renamed field, so each of its names in any version selects it. Only its names in
@@ -341,12 +410,20 @@ class Selection:
         # A dotted path passes through arrays, so its steps stay in place for the items.
         steps += [step for step in spot.steps if item and step.dotted]
         covers = list(spot.covers)
-        for effect in effects:
+        for effect in [each for each in effects if excepts or each.kind != _EXCEPTS]:
             covers[effect.selector] = _apply_effect(covers[effect.selector], effect)
             if effect.kind != _NAMES_A_PATTERN:
                 self.reached.add((effect.selector, effect.kind == _EXCEPTS, effect.entry))
         # A path that ends here has had its effect. Dropping its step lets more positions share one spot.
         return self._cached_state(tuple(covers), frozenset([step for step in steps if step.next]))
+
+    def join_readings(self, named: Spot, as_path: Spot) -> Spot:
+        """Returns the spot of a name with dots, from those of the name and of the path that it spells."""
+        if self._keys and any(each.selected or each.weakly_selected for each in named.covers):
+            return named  # A further rule's `token_domain` would change the tokens of stored keys.
+        covers = [_with_path_reading(own, as_path.covers[at]) for at, own in enumerate(named.covers)]
+        steps = [self._without_exceptions(step, True) for step in as_path.steps if step not in named.steps]
+        return self._cached_state(tuple(covers), named.steps | frozenset(steps))
 
     def _effects_of_names(self, names: list[bytes]) -> list[_Effect]:
         """Returns what the mask rules do to a field with any of these names, ignoring their `except`

@@ -145,8 +145,9 @@ class FollowedTables:
             else:
                 followed.topic = found.topics[name]
         # Keep masking names removed from `fields`: the stream may still have changes with the old column.
+        # That holds also if `email` has become `user.email`, which the old name still matches as a path.
         gone = position.masked
-        if gone and (gone := Masking([_mask_of(gone)]).unknown_fields(_names(found.tables))):
+        if gone and (gone := Masking([_mask_of(gone)]).unknown_fields(_names(found.tables), as_paths=False)):
             self._transforms = [*self._transforms, _mask_of(gone)]
             self._masking = Masking(self._transforms)
         position.masked = [*gone, *self._fields]

@@ -155,6 +155,23 @@ def test_cdc_source_mask_reports_fields_that_match_no_column():
     assert masks.unknown_fields(["ssn", "a/b", "profile"]) == ["SSN", "/profil/ssn"]
 
 
+@pytest.mark.parametrize("field", ["email", "user", "/user/email", "user.email", "/user.email"])
+def test_cdc_source_masks_a_column_whose_dotted_name_is_a_selected_path(field):
+    masks = masking(fields=[field, "/user/phone"])
+    assert masks.unknown_fields(["user.email"]) == ["/user/phone"]
+    assert masked(masks, "text", CARD, name="user.email") == "****"
+    assert masked(masks, "text", CARD, name="other.name") == CARD
+
+
+def test_cdc_source_masks_dotted_names_in_a_json_column():
+    shown = masked(masking(fields=["card"]), "jsonb", json.dumps({"pay.card": CARD, "pay.id": 7}))
+    assert json.loads(shown) == {"pay.card": "****", "pay.id": 7}
+
+
+def test_cdc_source_can_tell_that_a_column_is_gone_though_its_name_is_part_of_a_dotted_one():
+    assert masking(fields=["email"]).unknown_fields(["user.email"], as_paths=False) == ["email"]
+
+
 @pytest.mark.parametrize(
     ("config", "said"),
     [
