@@ -10,6 +10,7 @@ from rivven.rules.masks import SHUFFLED_BYTES_MAX, TOKEN_MASK, Growth, Mask
 from rivven.rules.text_hook import TextHook
 from rivven.rules.walk_json import JsonTexts
 from rivven.rules.walker import LOOSE_PARTS, NESTING_MAX, NotUnderstood, Walker, is_utf8, join_fragments
+from rivven.schemas.avro.field_table import CONNECT_DECIMAL
 from rivven.schemas.shape import Shape
 
 if TYPE_CHECKING:
@@ -64,6 +65,7 @@ _KINDS: Final = {
 _LOGICAL_ZEROS: Final = {
     ("string", "uuid"): b"00000000-0000-0000-0000-000000000000",
     ("bytes", "decimal"): b"\0",
+    ("bytes", CONNECT_DECIMAL): b"\0",
     ("bytes", "big-decimal"): b"\2\0\0",
 }
 _SMALL_COUNTS: Final = [bytes([2 * count]) for count in range(64)]
@@ -274,7 +276,7 @@ class AvroWalker(Walker):
             if hook is None and not self._texts.may_select(data, start, end):
                 return None
             return self._inspect_unselected(node, data[start:end], hook)
-        if mask.any_token and node.logical in ("", "uuid"):
+        if mask.any_token and node.logical in ("", "uuid", CONNECT_DECIMAL):
             if node.kind == _BYTES:
                 return mask.text(data[start:end])
             if node.size <= SHUFFLED_BYTES_MAX:

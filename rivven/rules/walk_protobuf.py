@@ -37,7 +37,7 @@ _FIXED32: Final = 5
 _WIRE_TYPES: Final = {
     **dict.fromkeys(("double", "fixed64", "sfixed64"), _FIXED64),
     **dict.fromkeys(("float", "fixed32", "sfixed32"), _FIXED32),
-    **dict.fromkeys(("string", "bytes", "any", "message", "map"), _SIZED),
+    **dict.fromkeys(("string", "bytes", "decimal", "any", "message", "map"), _SIZED),
     "group": _GROUP,
 }
 
@@ -52,6 +52,7 @@ _OPAQUE: Final = 5
 _KINDS: Final = {
     "string": _STRING,
     "bytes": _BYTES,
+    "decimal": _BYTES,
     "message": _MESSAGE,
     "group": _MESSAGE,
     "map": _MAP,
@@ -306,6 +307,8 @@ class ProtobufWalker(Walker):
             if kind == _STRING or mask.any_token:
                 return mask.text(data[start:end])
             mask.zero()
+            if slot.row.type == "decimal":  # Java's BigInteger needs at least one byte.
+                return b"\0"
             return _LEFT_OUT if slot.implicit else b""
         if kind == _MESSAGE:
             return self._walk_message(self._child_node(slot), data, start, end, depth + 1, 0, slot.name)

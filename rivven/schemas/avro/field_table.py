@@ -16,6 +16,9 @@ _IDENTITY_CHARACTERS_MAX: Final = 64 * IDENTITIES_MAX
 
 _SIZES: Final = {"float": 4, "double": 8}
 
+CONNECT_DECIMAL: Final = "connect-decimal"
+"""The table's logical type for the bytes of a decimal that only its name in Kafka Connect marks as one."""
+
 
 def shape_of(root: AvroType) -> Shape:
     """Returns the schema's shape: a table of `(kind, size, logical type, children)` nodes, the root first.
@@ -33,6 +36,20 @@ def shape_of(root: AvroType) -> Shape:
 def _tags(declared: dict[str, Any]) -> set[str]:
     tags = declared.get("confluent:tags")
     return {tag for tag in (tags if isinstance(tags, list) else [tags]) if isinstance(tag, str)}
+
+
+def _logical_type(of: AvroType) -> str:
+    is_decimal = (
+        of.kind == "bytes" and of.declared.get("connect.name") == "org.apache.kafka.connect.data.Decimal"
+    )
+    return of.logical or (CONNECT_DECIMAL if is_decimal else "")
+
+
+def _is_debezium_decimal(record: AvroType, field: AvroField) -> bool:
+    """Whether the field has the bytes of Debezium's `VariableScaleDecimal`."""
+    names = (record.name, str(record.declared.get("connect.name")).rpartition(".")[2])
+    is_bytes = field.type.kind == "bytes" and not field.type.logical
+    return field.name == "value" and is_bytes and "VariableScaleDecimal" in names
 
 
 class _AvroTable:
@@ -57,7 +74,7 @@ class _AvroTable:
             self.namespaces.append((of.name, of.space))
         for field in of.fields:
             child = (
-                self.add(field.type),
+                self._add_decimal() if _is_debezium_decimal(of, field) else self.add(field.type),
                 (field.name, *field.aliases),
                 self._field_identities(of, records, field),
             )
@@ -65,8 +82,12 @@ class _AvroTable:
                 children.append(child)
         size = len(of.symbols) if of.kind == "enum" else _SIZES.get(of.kind, of.size)
         is_empty = of.kind in ("null", "record", "fixed") and not children and not size
-        self.nodes[index] = ("empty" if is_empty else of.kind, size, of.logical, children)
+        self.nodes[index] = ("empty" if is_empty else of.kind, size, _logical_type(of), children)
         return index
+
+    def _add_decimal(self) -> int:
+        self.nodes.append(("bytes", 0, CONNECT_DECIMAL, []))
+        return len(self.nodes) - 1
 
     def _field_identities(self, of: AvroType, records: dict[str, None], field: AvroField) -> tuple[str, ...]:
         """Returns each ``record.field`` name, including aliases, under which another schema version may know

@@ -14,7 +14,9 @@ class FieldRow(NamedTuple):
     identities: tuple[str, ...]
     """The keys that identify the field in all versions of a subject: by number and by name."""
     type: str
-    """A scalar type, or `message`, `group`, `map`, `enum`, or `any` for the contents of an Any."""
+    """A scalar type, or `message`, `group`, `map`, `enum`, `any` for the contents of an Any, or `decimal`
+    for the bytes of a decimal.
+    """
     label: str
     """`repeated`, `required`, `optional`, or `implicit` where a missing field means zero."""
     message: int

@@ -67,6 +67,8 @@ def _field_row(message: Descriptor, field: FieldDescriptor, inner: int, closed: 
         kind = "map"
     elif field.full_name == "google.protobuf.Any.value" and kind == "bytes":
         kind = "any"
+    elif field.name == "value" and kind == "bytes" and _is_decimal(message):
+        kind = "decimal"
     label = "optional" if field.has_presence and not message.GetOptions().map_entry else "implicit"
     if field.is_repeated or field.is_required:
         label = "repeated" if field.is_repeated else "required"
@@ -81,6 +83,11 @@ def _field_row(message: Descriptor, field: FieldDescriptor, inner: int, closed: 
         0 if enum is None else enum.values[0].number,
         closed,
     )
+
+
+def _is_decimal(message: Descriptor) -> bool:
+    # Confluent's converter declares Debezium's type inside each schema that uses it.
+    return message.full_name == "confluent.type.Decimal" or message.name == "VariableScaleDecimal"
 
 
 def _tags(options: Message, files: ProtoFiles) -> tuple[str, ...]:

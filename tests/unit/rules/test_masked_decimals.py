@@ -1,0 +1,61 @@
+"""A masked decimal is a zero of one byte, because Java's BigInteger refuses an empty array."""
+
+import pytest
+
+from rivven.rules.rule import MaskField
+from tests.unit.rules.avro_values import read, walk, walker, written
+from tests.unit.rules.harness import Rules, prefixed, shape
+from tests.unit.rules.protobuf_values import library
+
+AMOUNT = b"\x07\xcf"
+PARTS = [{"name": "scale", "type": "int"}, {"name": "value", "type": "bytes"}]
+DEBEZIUM = "io.debezium.data.VariableScaleDecimal"
+PROTOBUF = """syntax = "proto3"; package t; import "confluent/type/decimal.proto";
+message Root {
+  confluent.type.Decimal one = 1; repeated confluent.type.Decimal many = 2;
+  map<string, confluent.type.Decimal> named = 3; VariableScaleDecimal variable = 4; Decimal other = 5;
+  message VariableScaleDecimal { int32 scale = 1; bytes value = 2; }
+  message Decimal { bytes value = 1; }
+}"""
+
+
+def pay(kind):
+    return {"type": "record", "name": "Pay", "fields": [{"name": "sum", "type": ["null", kind]}]}
+
+
+@pytest.mark.parametrize(
+    ("names", "zero"),
+    [({"name": DEBEZIUM}, b"\0"), ({"name": "Sum", "connect.name": DEBEZIUM}, b"\0"), ({"name": "Sum"}, b"")],
+)
+def test_debeziums_decimal_in_avro_keeps_a_byte(names, zero):
+    schema = pay({"type": "record", "fields": PARTS, **names})
+    payload = written(schema, {"sum": {"scale": 2, "value": AMOUNT}})
+    assert read(schema, walk(walker(schema, fields=("sum",)), payload)) == {
+        "sum": {"scale": 0, "value": zero}
+    }
+    assert walk(walker(schema, fields=("other",)), payload) is None
+
+
+def test_connects_decimal_in_avro_keeps_a_byte_without_its_logical_type():
+    schema = pay({"type": "bytes", "connect.name": "org.apache.kafka.connect.data.Decimal"})
+    masked = walk(walker(schema, fields=("sum",)), written(schema, {"sum": AMOUNT}))
+    assert read(schema, masked) == {"sum": b"\0"}
+
+
+def test_debeziums_decimal_in_an_avro_key_is_still_a_token():
+    schema = pay({"type": "record", "name": DEBEZIUM, "fields": PARTS})
+    payload = written(schema, {"sum": {"scale": 2, "value": AMOUNT}})
+    assert len(read(schema, walk(walker(schema, keys=True, fields=("sum",)), payload))["sum"]["value"]) == 26
+
+
+@pytest.mark.parametrize("config", [MaskField(except_=()), MaskField(fields=("value",))])
+def test_decimals_in_protobuf_keep_a_byte(config):
+    def message(value, other):
+        each = {"value": value}
+        return library(PROTOBUF)(
+            one=each, many=[each], named={"a": each}, variable=each, other={"value": other}
+        )
+
+    rules = Rules(config, shapes={1: shape("PROTOBUF", PROTOBUF)})
+    masked = rules.masked(prefixed(1, b"\0" + message(AMOUNT, AMOUNT).SerializeToString()))
+    assert library(PROTOBUF).FromString(masked[6:]) == message(b"\0", b"")
