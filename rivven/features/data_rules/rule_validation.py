@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from bisect import bisect_left
 from collections.abc import Mapping, Sequence
 from itertools import islice
 from typing import Any
@@ -122,6 +123,7 @@ class RuleReview:
             for rule, topic in some:
                 if len(found) < WARNINGS_MAX and (doubt := _topic_warning(call, metadata, topic)):
                     found.append(f"rule {rule.name}: {doubt}")
+        found += await self._unmatched_prefix_warnings(call, rules)
         for rule in rules:
             # An entry of `mask_patterns` says how a field is masked, and is easily mistaken for selecting it.
             if isinstance(rule.config, MaskField):
@@ -129,11 +131,33 @@ class RuleReview:
                     f"rule {rule.name}: mask_patterns names {key[:100]}, but that alone selects no field"
                     for key in islice(unused_mask_patterns(rule.config), WARNINGS_MAX)
                 )
+                found += [
+                    f"rule {rule.name}: headers names {name[:100]}, but * is no wildcard there"
+                    for name in rule.config.headers
+                    if WILDCARD in name
+                ][:1]
         found += await _unencrypted_tiering_warnings(call, metadata, rules)
         if not dry_run:
             found += await MaskReview(self._kafka, self._workers, call, self._rules_for).warnings(rules)
         found += await self._schema_violation_warnings(call, metadata, rules)
         return found[:WARNINGS_MAX]
+
+    async def _unmatched_prefix_warnings(self, call: AdminRequest, rules: Sequence[DataRule]) -> list[str]:
+        """Warns of each prefix, such as `checkouts.*`, that covers no topic which the caller may describe."""
+        prefixes = [
+            (rule.name, topic.removesuffix(WILDCARD))
+            for rule in rules
+            for topic in rule.topics
+            if topic.endswith(WILDCARD) and topic != WILDCARD
+        ]
+        names = sorted(each.name for each in await self._kafka.visible_topics(call)) if prefixes else []
+        found = []
+        async for some in current_time_slice().slices(prefixes, 200):
+            for rule, prefix in some:
+                at = bisect_left(names, prefix)
+                if at == len(names) or not names[at].startswith(prefix):
+                    found.append(f"rule {rule}: you see no topic that begins with {prefix} yet")
+        return found[: WARNINGS_MAX // 4]
 
     async def queue_warnings(self, call: AdminRequest, rules: Sequence[DataRule]) -> list[str]:
         """Returns a warning for each work queue that these new or changed rules would mask."""

@@ -101,7 +101,7 @@ class MaskReview:
         sample records `given` are checked along with stored ones.
         """
         # Keyed by identity, because a mirror's own and inherited data rules may share a name.
-        reviews = {id(rule): _MaskFindings(rule) for rule in rules if _selects_fields(rule)}
+        reviews = {id(rule): _MaskFindings(rule) for rule in rules if isinstance(rule.config, MaskField)}
         masks = [review.rule for review in reviews.values()]
         cover, clock = TopicCover(masks), asyncio.get_running_loop().time
         topics = await self._topics(masks, cover, bool(given)) if masks else []
@@ -186,8 +186,10 @@ class MaskReview:
         results = await self._compare_in_worker(topic, rules, given)
         # Records can show a field that no schema declares. Tags exist only in schemas.
         doubt = any(miss.kind != "tag" for each in results for miss in each.verdict.misses)
+        # A mask without fields misses nothing, yet it too withholds what it cannot parse, such as plain text.
+        needs_records = doubt or (self._rules_for is not None and not all(map(_selects_fields, rules)))
         exists = stored_topic(self._call, topic) in self._kafka.metadata.image.topics
-        if not exists or not (doubt or self._may_withhold(topic, rules)):
+        if not exists or not (needs_records or self._may_withhold(topic, rules)):
             return results
         sample, records = RecordSample(self._kafka, self._workers, self._call, topic), []
         try:
@@ -198,7 +200,7 @@ class MaskReview:
                 raise InvalidRequest(sample.notes[0])
         except RivvenError:
             # Without records the result from the schemas stands. If there is none, nothing was compared.
-            if doubt and not any(each.basis for each in results):
+            if needs_records and not any(each.basis for each in results):
                 raise
         if doubt and records:
             results = await self._compare_in_worker(topic, rules, [*given, *records])
@@ -401,9 +403,10 @@ class _MaskFindings:
                     f"the field {miss.entry[:200]} is only in older schemas of {result.topic}; "
                     f"the newest has {miss.nearest}, which is not masked"
                 )
+        subject = "its fields were" if _selects_fields(self.rule) else "it was"
         for topic, reason in self._skipped.items():
             if unproven or topic in self.rule.topics:
-                yield f"its fields were not compared with {topic}: {reason}"
+                yield f"{subject} not compared with {topic}: {reason}"
         if any(result.verdict.overruled for result in self.results):
             yield _OVERRULED
 
