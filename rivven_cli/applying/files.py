@@ -1,11 +1,12 @@
-"""Reads the files of `rivven apply` into entries. It asks no broker, and names the line of each fault."""
+"""Reads the files of `rivven apply` and `rivven rules`. It asks no broker, and names each fault's line."""
 
 from __future__ import annotations
 
+import json
 import sys
 from collections.abc import Iterator, Mapping, Sequence
 from pathlib import Path
-from typing import Any, NamedTuple
+from typing import Any, BinaryIO, NamedTuple
 
 from msgspec import ValidationError, convert, inspect
 
@@ -34,6 +35,39 @@ class LocatedEntry(NamedTuple):
     where: str
     folder: Path
     """The directory against which a relative `password_file` is resolved."""
+
+
+class LocatedRule(NamedTuple):
+    document: Any
+    """The data rule as it is written. The broker checks it."""
+    path: KeyPath
+    lines: Mapping[KeyPath, int]
+
+    def line_of(self, steps: Sequence[str]) -> int:
+        """Returns the line number of one of the rule's keys, such as `config`, `fields`, `0`."""
+        return _line_number(self.lines, (*self.path, *(int(s) if s.isdecimal() else s for s in steps)))
+
+
+def read_rules(name: str, stream: BinaryIO) -> list[LocatedRule]:
+    """Returns the data rules of a file, and warns of whatever else it declares. Raises CommandFailed."""
+    found, skipped = dict[str, LocatedRule](), dict[str, int]()
+    for document, lines in _read_documents(name, stream, "; `rules: []` removes all"):
+        try:
+            lists = [("kind", [])] if _is_manifest(document) else list(_lists_of_document(document))
+        except EntryFault as fault:
+            raise _refusal_error(f"{name}, line {_line_number(lines, fault.path)}: {fault.reason}") from None
+        for section, items in lists:
+            if section != "rules":
+                skipped.setdefault(section, _line_number(lines, (section,)))
+                continue
+            for number, item in enumerate(items):  # A rule may be repeated word for word.
+                text = json.dumps(item, sort_keys=True, default=repr)
+                found.setdefault(text, LocatedRule(item, (section, number), lines))
+    for section, line in skipped.items():
+        if not found:  # `rules apply` would take a file about other things for an order to remove every rule.
+            raise _refusal_error(f"{name}, line {line}: unknown key {section} in a file that has no rules")
+        warn(f"{name}, line {line}: skipped {section}, which only `rivven apply` reads")
+    return list(found.values())
 
 
 def read_entries(
@@ -82,10 +116,13 @@ def _list_files(path: Path, given: Sequence[Path], recursive: bool) -> list[Path
     return files
 
 
-def _read_file_entries(file: Path, strimzi: StrimziReader) -> Iterator[LocatedEntry]:
-    name = "standard input" if str(file) == "-" else str(file)
-    with sys.stdin.buffer if str(file) == "-" else file.open("rb") as stream:
-        content = stream.read(APPLY_FILE_BYTES_MAX + 1)
+def _read_documents(
+    name: str, stream: BinaryIO, if_empty: str = ""
+) -> list[tuple[dict[str, Any], dict[KeyPath, int]]]:
+    """Returns each YAML document that is not empty, with the line numbers of its keys. `if_empty` ends the
+    refusal of a file without one.
+    """
+    content = stream.read(APPLY_FILE_BYTES_MAX + 1)
     if len(content) > APPLY_FILE_BYTES_MAX:
         raise _refusal_error(f"{name} is larger than {APPLY_FILE_BYTES_MAX} bytes")
     try:
@@ -93,7 +130,18 @@ def _read_file_entries(file: Path, strimzi: StrimziReader) -> Iterator[LocatedEn
     except YamlProblem as problem:
         raise _refusal_error(f"{name}{problem.where and ', '}{problem.where}: {problem.reason}") from None
     if not documents:  # A failed generator may leave an empty file, and --prune would delete everything.
-        raise _refusal_error(f"{name} is empty")
+        raise _refusal_error(f"{name} is empty{if_empty}")
+    # Keys that begin with x- only hold anchors. A document of nothing else is refused, like an empty file.
+    return [
+        ({key: value for key, value in document.items() if not key.startswith("x-")} or document, lines)
+        for document, lines in documents
+    ]
+
+
+def _read_file_entries(file: Path, strimzi: StrimziReader) -> Iterator[LocatedEntry]:
+    name = "standard input" if str(file) == "-" else str(file)
+    with sys.stdin.buffer if str(file) == "-" else file.open("rb") as stream:
+        documents = _read_documents(name, stream)
     for document, lines in documents:
         try:
             for section, entry, path in _entries_of_document(document, strimzi):
@@ -148,18 +196,25 @@ def _entries_of_manifest(
 def _entries_of_document(
     document: dict[str, Any], strimzi: StrimziReader
 ) -> Iterator[tuple[str, FileEntry, KeyPath]]:
-    # Keys that begin with x- only hold anchors. A document of nothing else is refused, like an empty file.
-    document = {key: value for key, value in document.items() if not key.startswith("x-")} or document
-    if "apiVersion" in document or "kind" in document:
+    if _is_manifest(document):
         yield from _entries_of_manifest(document, strimzi)
         return
+    for section, items in _lists_of_document(document):
+        for number, item in enumerate(items):
+            yield section, _convert_entry(item, SECTIONS[section].entry, (section, number)), (section, number)
+
+
+def _is_manifest(document: dict[str, Any]) -> bool:
+    return "apiVersion" in document or "kind" in document
+
+
+def _lists_of_document(document: dict[str, Any]) -> Iterator[tuple[str, list[Any]]]:
     for section, items in document.items():
         if section not in SECTIONS:
             raise EntryFault((section,), unknown_name_message("key", section, SECTIONS))
         if not isinstance(items, list):
             raise EntryFault((section,), f"{section} needs a list; `{section}: []` is an empty one")
-        for number, item in enumerate(items):
-            yield section, _convert_entry(item, SECTIONS[section].entry, (section, number)), (section, number)
+        yield section, items
 
 
 def _convert_entry(item: Any, shape: type[FileEntry], path: KeyPath) -> FileEntry:

@@ -29,14 +29,11 @@ from rivven_cli.rules.scan import scan
 from rivven_cli.session import CliSession, pass_session
 from rivven_client.admin import rest
 from rivven_client.failure_codes import FailureCode
-from rivven_client.failures import ClientFailed, FailureKind
+from rivven_client.failures import ClientFailed
 
 if TYPE_CHECKING:
     from rivven_cli.schema.records import SchemaDecoder
     from rivven_shared.admin_answers import RecordShown, RevisionInfo, RulesChanged, TrialRecord
-
-FILE_BYTES_MAX = 2 << 20
-"""The size limit of a rules file: twice the Admin API's largest body, which leaves room for comments."""
 
 _WORDS: Final = ("added", "changed", "removed")
 
@@ -55,32 +52,22 @@ def _rules_in(file: BinaryIO | None) -> Iterator[list[Any] | None]:
     if file is None:
         yield None
         return
-    from rivven.config.strict_yaml import YamlProblem, line_numbers_by_key, parse_mapping
+    from rivven_cli.applying.files import read_rules
 
-    name, content = getattr(file, "name", "<stdin>"), file.read(FILE_BYTES_MAX + 1)
+    name = getattr(file, "name", "<stdin>")
     try:
-        if len(content) > FILE_BYTES_MAX:
-            raise YamlProblem("", f"the file is larger than {FILE_BYTES_MAX} bytes")
-        document = parse_mapping(content)
-        for key in document.keys() - {"rules"}:
-            raise YamlProblem(
-                f"line {line_numbers_by_key(content)[key,]}",
-                f"unknown key {key}; the only key of this file is `rules`",
-            )
-        if not isinstance(document.get("rules"), list):
-            raise YamlProblem("", "the file needs a list under `rules`; `rules: []` removes all")
-    except YamlProblem as problem:
-        where = f"{name}, {problem.where}" if problem.where else name
-        raise ClientFailed(f"{where}: {problem.reason}", FailureKind.OTHER) from None
+        found = read_rules(name, file)
+    except CommandFailed as fault:  # Scripts rely on this exit code, which is not that of `rivven apply`.
+        raise CommandFailed(fault.reason, fault.hint, Exit.FAILED) from None
     try:
-        yield document["rules"]
+        yield [rule.document for rule in found]
     except ClientFailed as failure:
-        wrong = [field.removeprefix("body.") for field in failure.fields if field.startswith("body.rules.")]
+        wrong = [field.split(".")[2:] for field in failure.fields if field.startswith("body.rules.")]
         if not wrong:
             raise
-        lines = {".".join(map(str, path)): line for path, line in line_numbers_by_key(content).items()}
-        nearest = max((path for path in lines if f"{wrong[0]}.".startswith(f"{path}.")), key=len)
-        reason = f"{name}, line {lines[nearest]}: {failure.reason.replace('body.rules', 'rules')}"
+        position, *steps = wrong[0]
+        line = found[int(position)].line_of(steps)
+        reason = f"{name}, line {line}: {failure.reason.replace('body.rules', 'rules')}"
         raise ClientFailed(reason, failure.kind).with_code_of(failure) from None
 
 
