@@ -2,19 +2,22 @@
 
 A server cannot know which authorities its clients trust, so it cannot tell which certificates of the file
 they need. They skip a surplus one, even if it has expired. So `chain_problem` is only a reason to warn.
-A reload refuses just what locks out the clients of the chain in use (`replacement_problem`). A start refuses
-nothing, because it has no older chain to fall back on.
+A reload refuses just what locks out the clients of the chain in use (`replacement_problem`): that chain shows
+how many issuers they need from us. A start refuses nothing, because it has no older chain to fall back on.
 """
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
+from contextlib import suppress
 from datetime import UTC, datetime
+from itertools import takewhile
 
 from cryptography import x509
+from cryptography.hazmat.primitives.serialization import Encoding
 
 from rivven.tls.certificate import MalformedCertificate, validity
-from rivven.tls.x509_signatures import issued_by
+from rivven.tls.x509_signatures import issued_by, normalized_name
 
 
 def chain_problem(chain: Sequence[bytes], now_ms: int) -> str | None:
@@ -42,14 +45,106 @@ def replacement_problem(old: Sequence[bytes], new: Sequence[bytes], now_ms: int)
     """Why a new chain must not replace the one in use, or None."""
     if problem := own_problem(new, now_ms):
         return problem
-    # The old chain shows that clients get the issuer from us, so a wrong or expired one is not surplus.
-    if len(new) > 1 and _has_valid_issuer(old, now_ms) and not _has_valid_issuer(new, now_ms):
-        return "no valid certificate in the file issued certificate 1"
+    if own_problem(old, now_ms) or issuer_problem(old, now_ms):
+        return None  # Clients refuse the old chain, so there is nothing to keep.
+    if problem := issuer_problem(new, now_ms):
+        return problem
+    before, after = _valid_path(old, now_ms), _valid_path(new, now_ms)
+    if not _stops_short(before, after):
+        return None
+    last = new.index(after[-1].public_bytes(Encoding.DER)) + 1
+    # A shorter path may also lead to a new root. But then the file has nothing in the missing issuer's place.
+    has_unused = len(set(new)) > len(after)
+    drops_issuer = len(after) == 1 and issued_by(after[0], before[1])
+    if has_unused or drops_issuer:
+        return f"no valid certificate in the file issued certificate {last}"
     return None
 
 
-def _has_valid_issuer(chain: Sequence[bytes], now_ms: int) -> bool:
-    return any(chain_problem([chain[0], other], now_ms) is None for other in chain[1:])
+def replacement_doubt(old: Sequence[bytes], new: Sequence[bytes], now_ms: int) -> str | None:
+    """Why clients may refuse a new chain that is sound in itself: it is right only under a new root."""
+    after = _valid_path(new, now_ms)
+    if not _stops_short(_valid_path(old, now_ms), after):
+        return None
+    return (
+        f"the chain is shorter than the one before, so clients must trust {after[-1].issuer.rfc4514_string()}"
+    )
+
+
+def issuer_problem(chain: Sequence[bytes], now_ms: int) -> str | None:
+    """Why clients refuse the issuer of the server's certificate, if the file has it and it is no root."""
+    path = _path(chain, now_ms)
+    if len(path) < 2 or _is_root(path[1]) or _is_valid(path[1], now_ms):
+        return None
+    return "no valid certificate in the file issued certificate 1: its issuer has expired or is not valid yet"
+
+
+def without_surplus(chain: Sequence[bytes], now_ms: int) -> Sequence[bytes]:
+    """The server's certificate and its issuers, also expired ones. All of it if one cannot be read."""
+    if len(list(_readable(chain))) < len(chain):
+        return chain
+    return [certificate.public_bytes(Encoding.DER) for certificate in _path(chain, now_ms)]
+
+
+def _stops_short(before: list[x509.Certificate], after: list[x509.Certificate]) -> bool:
+    """Whether the new path is shorter than the old one, and nothing shows that it reaches a root."""
+    if len(before) < 2 or not after:
+        return False
+    if (len(after) > 1 and _is_root(after[-1])) or _have_same_root(before[-1], after[-1]):
+        return False
+    # Clients have the root, so it need not be replaced. Only as the direct issuer does it count.
+    needed = max(2, sum(not _is_root(certificate) for certificate in before))
+    return len(after) < needed
+
+
+def _have_same_root(old_top: x509.Certificate, new_top: x509.Certificate) -> bool:
+    if _is_root(old_top):
+        return issued_by(new_top, old_top)
+    same_name = normalized_name(old_top.issuer) == normalized_name(new_top.issuer)
+    return same_name and _issuer_key_id(old_top) == _issuer_key_id(new_top)
+
+
+def _valid_path(chain: Sequence[bytes], now_ms: int) -> list[x509.Certificate]:
+    return list(takewhile(lambda certificate: _is_valid(certificate, now_ms), _path(chain, now_ms)))
+
+
+def _path(chain: Sequence[bytes], now_ms: int) -> list[x509.Certificate]:
+    """Follows the issuers upward, in any order of the file, and prefers valid ones. It is empty if the
+    server's own certificate cannot be read."""
+    path, others = list(_readable(chain[:1])), list(_readable(chain[1:]))
+    while path and (len(path) == 1 or not _is_root(path[-1])):
+        issuers = [each for each in others if each not in path and issued_by(path[-1], each)]
+        if not issuers:
+            break
+        path.append(max(issuers, key=lambda each: (_is_valid(each, now_ms), each.not_valid_after_utc)))
+    return path
+
+
+def _readable(chain: Sequence[bytes]) -> Iterator[x509.Certificate]:
+    for der in chain:
+        with suppress(ValueError, TypeError, KeyError, x509.InvalidVersion):
+            certificate = x509.load_der_x509_certificate(der)
+            _is_root(certificate)  # Names are parsed only when they are used.
+            yield certificate
+
+
+def _is_valid(certificate: x509.Certificate, now_ms: int) -> bool:
+    now = datetime.fromtimestamp(now_ms / 1000, UTC)
+    return certificate.not_valid_before_utc <= now < certificate.not_valid_after_utc
+
+
+def _is_root(certificate: x509.Certificate) -> bool:
+    """By its names, because old roots are signed with SHA-1."""
+    return normalized_name(certificate.subject) == normalized_name(certificate.issuer)
+
+
+def _issuer_key_id(certificate: x509.Certificate) -> bytes | None:
+    try:
+        return certificate.extensions.get_extension_for_class(
+            x509.AuthorityKeyIdentifier
+        ).value.key_identifier
+    except (x509.ExtensionNotFound, x509.DuplicateExtension, x509.UnsupportedGeneralNameType, ValueError):
+        return None
 
 
 def _order_problem(chain: Sequence[bytes]) -> str | None:

@@ -18,7 +18,13 @@ from rivven.config.errors import ConfigError
 from rivven.config.models import Config
 from rivven.config.tls import CertificatePair, TlsConfig
 from rivven.tls.certificate_settings import files_of_issuers, outgoing_files
-from rivven.tls.chains import chain_problem, own_problem
+from rivven.tls.chains import (
+    chain_problem,
+    issuer_problem,
+    own_problem,
+    replacement_doubt,
+    replacement_problem,
+)
 from rivven.tls.contexts import check_pair, context_of
 from rivven.tls.crls import UnusableCrl, check_signatures, parse_crls
 from rivven.tls.files import (
@@ -42,6 +48,7 @@ from rivven.tls.inspection import (
     revocation_list_facts,
 )
 from rivven.tls.reloadable_section import TlsSection
+from rivven.tls.served_chains import ServedChains
 from rivven.tls.stored_crls import StoredCrls
 from rivven_shared.expiry_notice import notice_for
 from rivven_shared.file_owners import why_failed
@@ -81,7 +88,7 @@ def verify_config(config: Config, now: datetime, within: timedelta, trust: Path 
     """
     found: list[TlsFinding] = []
     for section in _sections(config):
-        judged = list(_check_section(section, now, within))
+        judged = list(_check_section(section, ServedChains(config.data_dir), now, within))
         found += judged
         found += _check_dropped_crls(section, config.data_dir, now)
         if trust is not None and all(finding.verdict != PROBLEM for finding in judged):
@@ -127,17 +134,19 @@ def _sections(config: Config) -> list[_Section]:
     return found
 
 
-def _check_section(section: _Section, now: datetime, within: timedelta) -> Iterator[TlsFinding]:
+def _check_section(
+    section: _Section, served: ServedChains, now: datetime, within: timedelta
+) -> Iterator[TlsFinding]:
     tls, where = section.tls, section.where
     pairs: list[KeyPair] = []
     leaves: list[CertificateFacts] = []
     for key, settings in pairs_of(tls, where):
-        yield from _check_key_pair(settings, key, now, within, pairs, leaves)
+        yield from _check_key_pair(settings, key, served, now, within, pairs, leaves)
     yield from _check_key_kinds(pairs)
     by_name: dict[str, CertificateFacts] = {}
     for name, key in names_of(tls, where):
         chain: list[CertificateFacts] = []
-        yield from _check_key_pair(tls.sni[name], key, now, within, [], chain)
+        yield from _check_key_pair(tls.sni[name], key, served, now, within, [], chain)
         if chain:
             by_name[name] = chain[0]
     if leaves:
@@ -151,6 +160,7 @@ def _check_section(section: _Section, now: datetime, within: timedelta) -> Itera
 def _check_key_pair(
     settings: CertificatePair,
     where: str,
+    served: ServedChains,
     now: datetime,
     within: timedelta,
     pairs: list[KeyPair],
@@ -175,7 +185,7 @@ def _check_key_pair(
         return
     pairs.append(pair)
     leaves.append(facts[0])
-    if (finding := _chain_finding(key, path, pair.chain, now)) is not None:
+    for finding in _check_as_reload(pair, served, now):
         yield finding
         if finding.verdict == PROBLEM:
             return
@@ -187,6 +197,22 @@ def _check_key_pair(
     if strict:
         yield TlsFinding(key, path, WARNING, f"strict clients refuse it: {'; '.join(strict)}")
     yield _expiry_finding(key, path, facts, now, within)
+
+
+def _check_as_reload(pair: KeyPair, served: ServedChains, now: datetime) -> Iterator[TlsFinding]:
+    """Judges a listener's chain by itself, and as the replacement of the one that the broker serves."""
+    key, path, now_ms = f"{pair.where}.cert_path", pair.cert_path, int(now.timestamp() * 1000)
+    try:
+        in_use = served.read(path)
+    except TlsConfigError as error:
+        in_use = ()
+        yield TlsFinding(key, path, WARNING, str(error))
+    if problem := own_problem(pair.chain, now_ms) or issuer_problem(pair.chain, now_ms):
+        yield TlsFinding(key, path, PROBLEM, problem)
+    elif problem := replacement_problem(in_use, pair.chain, now_ms):
+        yield TlsFinding(key, path, PROBLEM, f"{problem}, so a reload keeps the chain in use")
+    elif doubt := chain_problem(pair.chain, now_ms) or replacement_doubt(in_use, pair.chain, now_ms):
+        yield TlsFinding(key, path, WARNING, doubt)
 
 
 def _check_key_kinds(pairs: Iterable[KeyPair]) -> Iterator[TlsFinding]:

@@ -15,7 +15,7 @@ from rivven.config.models import Config
 from rivven.core.credential_expiries import Expiries, Expiry, ExpiryList
 from rivven.core.tasks import wait_for_event
 from rivven.tls.certificate_settings import CLIENTS, REVOKED, SERVER, files_of_issuers, outgoing_files
-from rivven.tls.chains import chain_problem
+from rivven.tls.chains import chain_problem, without_surplus
 from rivven.tls.expiry_entries import certificate_expiries
 from rivven.tls.files import TlsConfigError, read_authorities
 from rivven.tls.reloadable_section import TlsSection, chains_of
@@ -47,7 +47,7 @@ class ExpiryWatch:
     def refresh(self) -> None:
         """Lists the ends again, because the certificates or revocation lists in use have changed."""
         for section in self._sections:
-            self._expiries.put(section.where, Expiries(list(_expiry_entries(section))))
+            self._expiries.put(section.where, Expiries(list(_expiry_entries(section, self._clock.now_ms()))))
         self._changed.set()
 
     async def check_chains(self, keys: Collection[str] | None = None) -> None:
@@ -112,25 +112,25 @@ def _read_outgoing(config: Config) -> Expiries:
     return Expiries(entries, unknown)
 
 
-def _expiry_entries(section: TlsSection) -> Iterator[Expiry]:
+def _expiry_entries(section: TlsSection, now_ms: int) -> Iterator[Expiry]:
     missing = section.missing_hosts()
     for key, chain in chains_of(section).items():
         use = CLIENTS if key == f"{section.where}.ca_path" else SERVER
-        yield from certificate_expiries(use.kind, key, chain, use.effect, missing.get(key, ()))
+        needed = chain if use is CLIENTS else without_surplus(chain, now_ms)
+        yield from certificate_expiries(use.kind, key, needed, use.effect, missing.get(key, ()))
     if (trust := section.in_force.trust) is None:
         return
     effect = REVOKED.effect
     if section.settings.crl_expired != "reject":
         effect = "it is used all the same, and lacks later revocations"
-    for crl in trust.crls:
+    for crl in trust.newest_crls():
         notice_ms = notice_for(crl.next_update_ms - crl.this_update_ms)
         yield Expiry("crl", f"{section.where}.crl_path", crl.issuer, crl.next_update_ms, notice_ms, effect)
 
 
 def _check_chains(sections: list[TlsSection], keys: Collection[str] | None, now_ms: int) -> None:
     for section in sections:
-        files = section.in_force.files
-        for pair in (*files.pairs, *files.sni.values()):
+        for pair in section.in_force.files.all_pairs:
             key = f"{pair.where}.cert_path"
             if keys is not None and key not in keys:
                 continue

@@ -66,6 +66,10 @@ class TlsFiles:
     authorities: tuple[bytes, ...] = field(default=(), repr=False)
     crls: bytes | None = field(default=None, repr=False)
 
+    @property
+    def all_pairs(self) -> tuple[KeyPair, ...]:
+        return (*self.pairs, *self.sni.values())
+
 
 def read_files(tls: TlsConfig, where: str) -> TlsFiles:
     """All of a section's files. Raises TlsConfigError for the first that cannot be used."""

@@ -26,9 +26,10 @@ from rivven.core.watched_files import WatchedFiles
 from rivven.telemetry import Metrics
 from rivven.tls.crl_reload_rules import KnownCrls
 from rivven.tls.expiry import ExpiryWatch
-from rivven.tls.files import TlsConfigError, paths_of
+from rivven.tls.files import KeyPair, TlsConfigError, paths_of
 from rivven.tls.reloadable_section import Reload, TlsSection, chains_of
 from rivven.tls.revoked_certificates import RevokedCertificates
+from rivven.tls.served_chains import ServedChains
 from rivven.tls.stored_crls import StoredCrls
 
 REREAD_S = 5.0
@@ -63,6 +64,7 @@ class TlsMaterial:
         self._sections: dict[str, TlsSection] = {}
         self._watched: dict[str, WatchedFiles] = {}
         self._stored: dict[str, StoredCrls] = {}
+        self._served = ServedChains(config.data_dir)
         self._reported: dict[str, frozenset[str]] = {}
         self.expiry = ExpiryWatch(clock, expiries, self._on_crls_expired)
 
@@ -220,13 +222,20 @@ class TlsMaterial:
         await self._store_and_report(section, reload.problems)
 
     async def _store_and_report(self, section: TlsSection, problems: tuple[str, ...]) -> None:
-        """Store the section's revocation lists, and report what is wrong."""
+        """Store the section's revocation lists and the chains in use, and report what is wrong."""
         if (stored := self._stored.get(section.where)) is not None:
             try:
                 await asyncio.to_thread(stored.write, lambda: section.in_force.lists)
             except TlsConfigError as error:
                 problems = (*problems, str(error))
+        try:
+            await asyncio.to_thread(self._served.write, self._pairs_in_force)
+        except TlsConfigError as error:
+            _log.warning("%s", error)
         self._report(section, problems)
+
+    def _pairs_in_force(self) -> list[KeyPair]:
+        return [pair for section in self._sections.values() for pair in section.in_force.files.all_pairs]
 
     def _apply_reload(self, section: TlsSection, reload: Reload) -> None:
         before = section.in_force
@@ -238,6 +247,8 @@ class TlsMaterial:
             _log.info("%s has changed; it counts for every connection from now on", key)
             self._metrics.tls_reloaded(section.where, True)
             self._trail.event(AuditEvent(LIFECYCLE, "reload", f"tls:{key}"))
+        for doubt in reload.doubts:
+            _log.warning("%s", doubt)
         self.expiry.refresh()
         about_trust = [key for key in reload.changed if key.endswith((".ca_path", ".crl_path"))]
         if about_trust:

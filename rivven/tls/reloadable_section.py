@@ -17,7 +17,7 @@ from typing import TYPE_CHECKING, TypeVar
 from cryptography import x509
 
 from rivven.config.tls import CertificatePair, TlsConfig
-from rivven.tls.chains import replacement_problem
+from rivven.tls.chains import replacement_doubt, replacement_problem, without_surplus
 from rivven.tls.client_trust import ClientTrust
 from rivven.tls.contexts import check_pair, context_of
 from rivven.tls.crl_reload_rules import ISSUERS_MAX, KnownCrls, merge_crls
@@ -71,11 +71,12 @@ class InForce:
 @dataclass(frozen=True, slots=True)
 class Reload:
     """The result of rereading the files. `now` is the new material, `changed` lists configuration keys, and
-    `problems` has one line for each part that keeps its old content."""
+    `problems` has one line for each part that keeps its old content. `doubts` are about the new chains."""
 
     now: InForce
     changed: tuple[str, ...]
     problems: tuple[str, ...]
+    doubts: tuple[str, ...] = ()
 
 
 class TlsSection:
@@ -144,7 +145,7 @@ class TlsSection:
         served = hosts_by_pair(files, self._hosts)
         return {
             f"{pair.where}.cert_path": missing_hosts(pair, served.get(pair.where, ()))
-            for pair in (*files.pairs, *files.sni.values())
+            for pair in files.all_pairs
         }
 
     def load(self, now_ms: int, stored: KnownCrls | None = None) -> None:
@@ -169,9 +170,13 @@ class TlsSection:
             context = context_of(self.settings, reading.files)
         except TlsConfigError as error:  # each pair is valid alone, but they conflict
             return Reload(before, (), (*problems, str(error)))
-        return Reload(
-            self._bundle_material(reading.files, context, trust, lists), tuple(reading.changed), problems
+        now = self._bundle_material(reading.files, context, trust, lists)
+        doubts = (
+            f"{new.where}.cert_path: {new.cert_path}: {doubt}"
+            for old, new in zip(before.files.all_pairs, now.files.all_pairs, strict=True)
+            if (doubt := replacement_doubt(old.chain, new.chain, now_ms))
         )
+        return Reload(now, tuple(reading.changed), problems, tuple(doubts))
 
     def lost_hosts_problems(self, hosts: Collection[str], now_ms: int) -> list[str]:
         """Rereads the files, and names each new certificate that lacks one of `hosts` which the old has."""
@@ -342,7 +347,8 @@ class _SectionReading:
 
     def _lost_hosts_problem(self, old: KeyPair, new: KeyPair) -> str | None:
         """Objects to a certificate that would lock out clients that the old one serves."""
-        if any(each.end_ms <= self._now_ms for each in dated_certificates(old.chain)):
+        needed = without_surplus(old.chain, self._now_ms)
+        if any(each.end_ms <= self._now_ms for each in dated_certificates(needed)):
             return None
         hosts = self._hosts_by_pair.get(old.where, [])
         lost = sorted(set(missing_hosts(new, hosts)) - set(missing_hosts(old, hosts)))
@@ -364,7 +370,7 @@ class _SectionReading:
 def chains_of(section: TlsSection) -> dict[str, tuple[bytes, ...]]:
     """The certificates in force (DER) by the configuration keys of their files."""
     files = section.in_force.files
-    found = {f"{pair.where}.cert_path": pair.chain for pair in (*files.pairs, *files.sni.values())}
+    found = {f"{pair.where}.cert_path": pair.chain for pair in files.all_pairs}
     if files.authorities:
         found[f"{section.where}.ca_path"] = files.authorities
     return found

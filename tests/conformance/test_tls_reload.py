@@ -21,6 +21,7 @@ from tests.conformance.wire import TIMEOUT_S, Closed
 from tests.shipped.authority import Authority, Issued
 from tests.shipped.broker import START_SECONDS_MAX, ShippedBroker
 from tests.shipped.client_certificates import ClientFiles
+from tests.shipped.command import execute
 from tests.shipped.connection import Connection
 from tests.shipped.restarts import reasons
 from tests.shipped.trail import wait_for
@@ -232,6 +233,29 @@ def test_renewal_with_a_surplus_certificate_is_served_with_a_warning(world: Worl
     world.broker.until(lambda: world.broker.logs("certificate 2 issued none of the others"))
     with Client(world.connection()) as client:
         assert client.metadata().brokers
+
+
+def test_chain_with_a_wrong_upper_ca_is_refused_by_the_reload_and_by_verify_config(world: World) -> None:
+    def verify_config():
+        return execute([world.broker.program, "tls", "verify-config", str(world.broker.config_path)])
+
+    upper = Authority("upper", world.root)
+    working = world.show(Authority("lower", upper).issue())
+    world.wait_shown(working)
+    renewed = Authority("new lower", Authority("new upper", world.root)).issue()
+    world.show(Issued(renewed.certificate, renewed.key, (renewed.chain[0], upper.certificate)))
+    world.broker.until(lambda: world.broker.logs("no valid certificate in the file issued certificate 2"))
+    world.broker.until(lambda: world.broker.metric('rivven_tls_refused{section="server.tls"}') == 1)
+    assert served_by(world.ports()[0]) == working.der
+    with Client(world.connection()) as client:
+        assert client.metadata().brokers
+    assert verify_config().returncode == 3
+
+    world.wait_shown(
+        world.show(Issued(renewed.certificate, renewed.key, (*renewed.chain, upper.certificate)))
+    )
+    assert verify_config().returncode == 0
+    world.wait_shown(world.show(world.root.issue()))
 
 
 def test_certificate_without_the_advertised_name_is_refused_and_clients_still_connect(world: World) -> None:

@@ -15,7 +15,7 @@ from hypothesis import example, given, settings
 from hypothesis import strategies as st
 
 from rivven.tls import pki
-from rivven.tls.chains import chain_problem
+from rivven.tls.chains import chain_problem, replacement_doubt, replacement_problem, without_surplus
 from rivven.tls.client_trust import ClientTrust
 from rivven.tls.crls import UnusableCrl, parse_crls
 from rivven.tls.inspection import (
@@ -59,6 +59,11 @@ def judge_all(der: bytes) -> None:
     authority = AUTHORITY.certificate.public_bytes(Encoding.DER)
     chain_problem([der, authority], NOW_MS)
     chain_problem([LEAF, der], NOW_MS)
+    for chain in ([der, authority], [LEAF, der]):
+        without_surplus(chain, NOW_MS)
+        for judge in (replacement_problem, replacement_doubt):
+            judge([LEAF, authority], chain, NOW_MS)
+            judge(chain, [LEAF], NOW_MS)
     ClientTrust([authority]).verify([der], NOW_MS)
     try:
         ClientTrust([der]).verify([LEAF], NOW_MS)

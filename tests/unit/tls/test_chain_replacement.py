@@ -1,0 +1,166 @@
+"""Which renewed chains a reload takes. A real handshake and `verify-config` must agree with it."""
+
+import ssl
+from datetime import UTC, datetime, timedelta
+
+import pytest
+
+from rivven.tls.config_verification import PROBLEM, WARNING, verify_config
+from rivven.tls.contexts import context_of
+from rivven.tls.files import read_files
+from rivven.tls.in_memory_handshake import finishes_handshake
+from tests.shipped.authority import Authority, Issued
+from tests.unit.tls.material import World
+
+ROOT, NEW_ROOT = Authority("root"), Authority("new root")
+UPPER, NEW_UPPER = Authority("upper", ROOT), Authority("new upper", ROOT)
+LOWER, NEW_LOWER = Authority("lower", UPPER), Authority("new lower", NEW_UPPER)
+CAS = {
+    "root": ROOT,
+    "upper": UPPER,
+    "lower": LOWER,
+    "lowest": Authority("lowest", LOWER),
+    "new_root": NEW_ROOT,
+    "new_upper": NEW_UPPER,
+    "new_lower": NEW_LOWER,
+    "new_lowest": Authority("new lowest", NEW_LOWER),
+    "below_new_root": Authority("below", NEW_ROOT),
+    "crossed_new_root": Authority("new root", ROOT, key=NEW_ROOT.key),
+    "namesake_of_upper": Authority("upper", ROOT),
+    "namesake_of_root": Authority("root"),
+    "expired_upper": Authority("upper", ROOT, key=UPPER.key, seconds=-60.0),
+    "future_upper": Authority("upper", ROOT, key=UPPER.key, begin=3600.0),
+    "expired_stranger": Authority("stranger", seconds=-60.0),
+}
+
+# A chain is the CA that issues the server's certificate, and after the colon the CAs in the file.
+REFUSED = [
+    ("lower: lower upper", "new_lower: new_lower upper"),
+    ("lower: lower upper", "new_lower: lower new_upper"),
+    ("lower: lower upper", "lower: lower namesake_of_upper"),
+    ("lower: lower upper", "lower: lower expired_upper"),
+    ("lower: lower upper", "lower: lower future_upper"),
+    ("lower: lower upper root", "new_lower: new_lower upper root"),
+    ("lower: upper lower", "new_lower: root new_lower"),
+    ("lowest: lowest lower upper", "new_lowest: new_lowest new_lower upper"),
+    ("upper: upper", "upper:"),
+    ("upper: upper", "upper: expired_upper"),
+    ("root:", "upper: expired_upper"),
+    ("root: root", "upper: new_upper"),
+    ("root: root", "namesake_of_root: root"),
+]
+TAKEN = [
+    ("lower: lower upper", "new_lower: new_upper new_lower"),
+    ("lower: lower upper", "new_lower: new_lower new_upper upper"),
+    ("lower: lower upper", "lower: expired_upper lower upper expired_stranger"),
+    ("lower: lower upper root", "lower: lower upper new_upper"),
+    ("lower: lower upper", "new_upper: new_upper upper"),
+    ("lower: lower upper", "below_new_root: below_new_root new_root upper"),
+    ("upper: upper root", "below_new_root: below_new_root upper"),
+    ("upper: upper", "root: upper"),
+    ("root: root", "root:"),
+]
+TAKEN_WITH_A_WARNING = [
+    ("lower: lower upper", "below_new_root: below_new_root"),
+    ("lower: lower upper", "below_new_root: below_new_root below_new_root"),
+    ("upper: upper", "new_root:"),
+    ("below_new_root: below_new_root crossed_new_root", "below_new_root: below_new_root"),
+]
+
+
+def issue(chain, **terms):
+    issuer, _, others = chain.partition(":")
+    leaf = CAS[issuer].issue(**terms)
+    return Issued(leaf.certificate, leaf.key, tuple(CAS[name].certificate for name in others.split()))
+
+
+class Site(World):
+    def __init__(self, directory, first):
+        self.first = first
+        super().__init__(directory)
+        self.served = self.section("one")
+
+    def write(self, leaf):
+        super().write(self.__dict__.pop("first", leaf))
+
+    async def renew(self, leaf):
+        """Returns whether the new chain is served, and what verify-config has said before the reload."""
+        await self.tls._store_and_report(self.served, ())
+        self.write(leaf)
+        findings = verify_config(self.config, datetime.now(UTC), timedelta(0), None)
+        await self.tls.poll_once()
+        verdicts = {each.verdict for each in findings if each.key == "server.tls.cert_path"}
+        return self.served.in_force.files.pairs[0].chain == leaf.ders, verdicts
+
+    def clients_accept_the_file(self):
+        trusting = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+        trusting.load_verify_locations(cadata=ROOT.der + NEW_ROOT.der)
+        settings = self.served.settings
+        try:
+            return finishes_handshake(context_of(settings, read_files(settings, "")), trusting, "localhost")
+        except ssl.SSLCertVerificationError:
+            return False
+
+
+@pytest.fixture(autouse=True)
+def _no_pause(monkeypatch):
+    monkeypatch.setattr("rivven.tls.material.ATTEMPTS", 1)
+
+
+@pytest.mark.parametrize(("old", "new"), REFUSED)
+async def test_reload_keeps_the_working_chain_if_clients_refuse_the_new_one(tmp_path, old, new):
+    site = Site(tmp_path, issue(old))
+    assert site.clients_accept_the_file()
+    is_served, verdicts = await site.renew(issue(new))
+    assert not site.clients_accept_the_file()
+    assert not is_served and PROBLEM in verdicts
+
+
+@pytest.mark.parametrize(("old", "new"), TAKEN + TAKEN_WITH_A_WARNING)
+async def test_reload_takes_a_surplus_certificate_and_a_shorter_chain(tmp_path, caplog, old, new):
+    site = Site(tmp_path, issue(old))
+    is_served, verdicts = await site.renew(issue(new))
+    assert site.clients_accept_the_file()
+    assert is_served and PROBLEM not in verdicts
+    is_doubted = (old, new) in TAKEN_WITH_A_WARNING
+    assert ("must trust CN=new root" in caplog.text) == is_doubted
+    assert WARNING in verdicts or not is_doubted
+
+
+async def test_expired_certificate_is_replaced_by_any_chain(tmp_path):
+    site = Site(tmp_path, issue("lower: lower upper", seconds=-60.0))
+    is_served, verdicts = await site.renew(issue("below_new_root: below_new_root upper"))
+    assert is_served and PROBLEM not in verdicts
+
+
+async def test_verify_config_fails_for_an_expired_issuer_without_a_broker(tmp_path):
+    site = Site(tmp_path, issue("upper: expired_upper"))
+    findings = verify_config(site.config, datetime.now(UTC), timedelta(0), None)
+    assert ("server.tls.cert_path", PROBLEM) in {(each.key, each.verdict) for each in findings}
+
+
+async def test_note_of_served_chains_that_cannot_be_used_stops_no_renewal(tmp_path):
+    site = Site(tmp_path, issue("upper: upper"))
+    (tmp_path / "served-chains.json").mkdir()
+    is_served, verdicts = await site.renew(issue("upper: upper"))
+    assert is_served and WARNING in verdicts and PROBLEM not in verdicts
+
+
+@pytest.mark.parametrize(
+    ("chain", "why"),
+    [
+        ("upper: upper expired_stranger", None),
+        ("lower: lower expired_upper future_upper upper", None),
+        ("lower: lower expired_upper", "expired"),
+    ],
+)
+async def test_only_certificates_that_clients_need_make_a_chain_unusable(tmp_path, chain, why):
+    site = Site(tmp_path, issue(chain))
+    first = next(each for each in site.expiries.all().entries if each.name == "server.tls.cert_path")
+    assert first.why_unusable(site.clock.now_ms()) == why
+
+
+async def test_expired_surplus_certificate_does_not_let_a_renewal_lose_the_advertised_name(tmp_path):
+    site = Site(tmp_path, issue("upper: upper expired_stranger"))
+    is_served, _ = await site.renew(issue("upper: upper", dns=["other.test"], addresses=[]))
+    assert not is_served
