@@ -28,7 +28,7 @@ from rivven.features.rest.batches import PLAIN, Batch, Target, is_quick, posted_
 from rivven.features.rest.errors import BAD_PAYLOAD, DENIED, NO_SUCH_PARTITION, UNAVAILABLE, refusal
 from rivven.features.rest.offsets import Withheld, failure_of, offsets_answer
 from rivven.features.rest.request import RestRequest
-from rivven.http.admin.problem_details import Problem
+from rivven.http.admin.problem_details import Problem, from_error
 from rivven.http.relay.produce import Produced, produce
 from rivven.http.relay.relayed_requests import ChargeRefusal
 from rivven.records.key_placement import DEFAULT_PARTITIONER, PARTITIONERS
@@ -103,7 +103,8 @@ async def _check(
     except RivvenError as error:
         if error.code is ErrorCode.UNKNOWN_TOPIC_OR_PARTITION:
             raise refusal(NO_SUCH_PARTITION, error.message) from None
-        raise
+        # The error itself would be logged, and may quote the body, which no erasure reaches there.
+        raise from_error(error) from None
     if has_keyless:
         request.topics.rotate(topic, target.keyless_partition)
 

@@ -167,6 +167,13 @@ def test_compression_that_enlarges_batches_fails_none_halfway(door, web, codec):
     assert places(post(web, topic, records[:3], "binary")) == [(0, 0), (0, 1), (0, 2)]
 
 
+def test_malformed_body_is_quoted_to_its_sender_and_not_in_the_log(door, web):
+    topic = door.topic()
+    assert "ann@example.com" in refused(post(web, topic, [{"ann@example.com": 1}]), 42206)
+    assert places(post(web, topic, [{"value": 1}])) == [(0, 0)]
+    assert "ann@example.com" not in door.broker.logged()
+
+
 def test_other_types_topics_and_partitioners_are_refused(door, web):
     topic = door.topic()
     for embedded in ("avro", "protobuf"):
