@@ -161,6 +161,7 @@ def test_windowed_long_key_is_a_near_miss(desk):
     topic = desk.topic(*((each.to_bytes(8) + (1_800_000_000_000).to_bytes(8), "v") for each in (BOB, ANN)))
     plan = desk.find(topic, keys=[ANN])
     assert offsets(plan) == {topic: []} and near_misses(plan) == {"--key VALUE": [1]}
+    assert offsets(desk.find(topic, keys=[desk.stored(topic)[1][2].hex()])) == {topic: [1]}
 
 
 EVENTS = """syntax = "proto3"; package shop;
