@@ -18,7 +18,7 @@ _CALLS_OF_OPENSSL = ("do_handshake", "read", "send", "unwrap", "write")
 
 def isolate_failures(context: ssl.SSLContext) -> None:
     """Makes the context's sockets neither raise another socket's error, nor leave their own behind."""
-    context.sslsocket_class = isolated(context.sslsocket_class)
+    context.sslsocket_class = isolated(context.sslsocket_class)  # type: ignore[arg-type]  # A class has a hash.
 
 
 @cache
