@@ -14,6 +14,7 @@ from rivven.cluster.metadata.commands import CreateAcls, StoreScram
 from rivven.cluster.metadata.image import ImageReplaced
 from rivven.cluster.metadata.tenants.idp_issuers import DeleteIssuer, IdpIssuer, PutIssuer
 from rivven.cluster.metadata.tenants.realms import CreateNamespace, CreateTenant, DropRealm, Tenant
+from rivven.cluster.metadata.token_records import TokenOrigin
 from rivven.cluster.metadata.users import AlterUser
 from rivven.config.load import load
 from rivven.errors import InvalidConfig
@@ -220,5 +221,18 @@ def test_installed_snapshot_ends_the_trust_in_a_tenants_deleted_identity_provide
         with learned_from_a_snapshot(s):
             await tenant.metadata.submit(DeleteIssuer(issuer.issuer))
         assert trusted.distrust_reason(issuer.issuer)
+
+    run(scenario())
+
+
+def test_installed_snapshot_revokes_the_tokens_of_a_certificate_in_a_crl(s, run, monkeypatch):
+    listed = SimpleNamespace(reason=lambda _issuer, _serial, own: "stolen")
+    monkeypatch.setattr(type(s.tls), "revoked_certificates", lambda _tls: listed)
+
+    async def scenario():
+        with learned_from_a_snapshot(s):
+            origin = TokenOrigin("certificate", issuer="CN=CA", serial="1f")
+            await s.metadata.submit(issue("of-thief", number=2, origin=origin))
+        assert s.tokens.owners.find("of-thief").revoked_at_ms is not None
 
     run(scenario())
