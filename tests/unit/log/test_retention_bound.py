@@ -1,4 +1,4 @@
-"""No record stays more than segment.ms beyond retention.ms, and no timestamps give each batch a segment."""
+"""No record stays more than a span beyond retention.ms, and no timestamps give each batch a segment."""
 
 import random
 from dataclasses import replace
@@ -13,7 +13,7 @@ from rivven.log.segment import UNKNOWN_TIMESTAMP
 from rivven.records.batch import parse_header, patch_offset_and_epoch
 from tests.unit.log.harness import NOW, batch_of, broker
 
-RETENTION, SEGMENT = 1_000_000, 1_000
+RETENTION, SEGMENT = 1_000_000, 20_000
 CONFIG = TopicConfig(retention_ms=RETENTION, segment_ms=SEGMENT)
 
 
@@ -103,3 +103,34 @@ def test_old_or_jumping_timestamps_begin_few_segments(append, timestamp_of, conf
         for number in range(30):
             append(made, timestamp_of(number))
         assert len(made.log.usable().segments) <= segments_max
+
+
+SHORT = replace(CONFIG, segment_ms=100)
+SPAN = RETENTION // 100
+
+
+@pytest.mark.parametrize("append", [produce, copy])
+def test_history_with_a_short_segment_ms_is_split_at_a_hundredth_of_the_retention(append):
+    old = NOW - RETENTION + 10
+    timestamps = [old, old + 101, old + SPAN // 2, old + SPAN, old + SPAN + 1]
+    with broker(config=SHORT) as made:
+        for timestamp in timestamps:
+            append(made, timestamp)
+        assert len(made.log.usable().segments) == 2
+        made.clock.ms = old + SPAN + RETENTION
+        assert timestamps_left(made) == timestamps
+        made.clock.ms += 1
+        assert timestamps_left(made) == timestamps[-1:]
+
+
+@pytest.mark.parametrize("append", [produce, copy])
+def test_live_records_roll_at_a_short_segment_ms_and_expire_neither_late_nor_early(append):
+    timestamps = [NOW + step for step in (0, 99, 100, 199, 200)]
+    with broker(config=SHORT) as made:
+        for made.clock.ms in timestamps:
+            append(made, made.clock.ms)
+        assert len(made.log.usable().segments) == 3
+        made.clock.ms = NOW + 99 + RETENTION
+        assert timestamps_left(made) == timestamps
+        made.clock.ms += 1
+        assert timestamps_left(made) == timestamps[2:]

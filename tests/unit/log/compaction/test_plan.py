@@ -122,8 +122,10 @@ def test_compaction_merges_neighbouring_segments_up_to_segment_bytes() -> None:
     assert group_segments([], 100, 80, ONLY_COMPACTED, 0) == []
 
 
-def test_compaction_merges_only_segments_that_may_expire_together() -> None:
-    expiring = TopicConfig(cleanup_policy=frozenset({"compact", "delete"}), retention_ms=NOW, segment_ms=100)
+@pytest.mark.parametrize(("retention_ms", "segment_ms"), [(2_000, 100), (10_000, 1)])
+def test_compaction_merges_only_segments_that_may_expire_together(retention_ms: int, segment_ms: int) -> None:
+    policy = frozenset({"compact", "delete"})
+    expiring = TopicConfig(cleanup_policy=policy, retention_ms=retention_ms, segment_ms=segment_ms)
     segments = [
         segment(0, 10, size=0),
         segment(10, 20, first=1000, newest=1050),
@@ -134,7 +136,8 @@ def test_compaction_merges_only_segments_that_may_expire_together() -> None:
         segment(60, 70),
         segment(70, 80, first=1102, newest=1102),
     ]
-    assert bases(group_segments(segments, 9999, 80, expiring, NOW)) == [[0, 10, 20, 30], [40, 50], [60], [70]]
+    groups = group_segments(segments, 9999, 80, expiring, retention_ms)  # No record has expired.
+    assert bases(groups) == [[0, 10, 20, 30], [40, 50], [60], [70]]
     for keeping in ONLY_COMPACTED, TopicConfig(cleanup_policy=expiring.cleanup_policy, retention_ms=-1):
         assert len(group_segments(segments, 9999, 80, keeping, NOW)) == 1
 
