@@ -339,7 +339,9 @@ def _check_crls(tls: TlsConfig, where: str, now: datetime) -> Iterator[TlsFindin
         if not any(crl.is_signed_by(authority) for authority in authorities):
             yield TlsFinding(key, path, WARNING, f"the list of {crl.issuer} is of no authority in ca_path")
     verdict_when_expired = PROBLEM if tls.crl_expired == "reject" else WARNING
-    for facts in revocation_list_facts(path):
+    for crl, facts in zip(lists, revocation_list_facts(path), strict=False):  # The file may change meanwhile.
+        if any(other.succeeds(crl) for other in lists):
+            continue
         ends = facts.next_update or now
         text = (
             f"the CRL of {facts.issuer} is valid until {ends:%Y-%m-%d %H:%M} UTC, {len(facts.revoked)}"

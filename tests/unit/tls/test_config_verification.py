@@ -254,6 +254,13 @@ def test_tls_verify_reports_crls_by_their_expiry(
     assert "the CRL of CN=Example CA is valid until" in found.text
 
 
+@pytest.mark.parametrize("order", [1, -1])
+def test_tls_verify_judges_only_the_successor_of_an_expired_crl(order: int, shop: Workshop) -> None:
+    lists = [shop.crl(ago=11).read_bytes(), shop.crl().read_bytes()]
+    tls = asking(shop, crl_path=str(shop.write("both.crl", b"".join(lists[::order]))))
+    assert [item.verdict for item in judged(tls) if item.key == "server.tls.crl_path"] == [OK]
+
+
 def test_tls_verify_checks_a_large_crl_like_any_other(shop: Workshop) -> None:
     path = shop.crl(live=10)
     path.write_bytes(b"#" * (1 << 20) + b"\n" + path.read_bytes())
