@@ -322,4 +322,6 @@ class Broker:
 
     async def close(self) -> None:
         """Flushes the broker's data to disk, and releases all its resources."""
+        if (directory := self.services.storage.directory) is not None:
+            directory.begin_stop()
         await self.services.stop()

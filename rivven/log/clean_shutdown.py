@@ -39,6 +39,11 @@ _log = logging.getLogger("rivven.log")
 Saved = list[tuple[str, bytes]]
 """The path and the content of each file that a clean shutdown has to write."""
 
+ROLLS_INDEXED_MAX = 4
+"""For how many of a log's unfinished rolls a shutdown writes new index files. Only small segments queue up
+further, and a missing index is rebuilt when it is first needed.
+"""
+
 
 async def close_cleanly(
     context: LogContext,
@@ -90,11 +95,14 @@ def _unsaved_files(log: PartitionLog) -> Saved:
     loaded = log.loaded
     assert loaded is not None
     log.oldest_timestamp = _oldest_timestamp(log)
-    if not loaded.touched:
+    if not loaded.touched and not loaded.finishing:
         return []  # The files of the last shutdown are still right.
     contents: Saved = []
     # `finishing` has the full segments whose index files are not written yet.
-    segments = [full.segment for full in loaded.finishing]
+    segments = [full.segment for full in loaded.finishing[:ROLLS_INDEXED_MAX]]
+    # An index file from the time when its segment was active would hide the newer batches.
+    later = (full.segment for full in loaded.finishing[ROLLS_INDEXED_MAX:])
+    segments += (each for each in later if any(map(log.context.files.exists, index_paths(each))))
     if loaded.active.index:
         # A segment without an entry is shorter than an index interval, so it needs no index file.
         segments.append(loaded.active)
@@ -103,6 +111,12 @@ def _unsaved_files(log: PartitionLog) -> Saved:
             segment.finish_index()
             encoded = segment.index.encode_offsets(), segment.index.encode_times()
             contents += zip(index_paths(segment), encoded, strict=True)
+    if log.config.remote_storage_enable:  # A tiered log needs a snapshot for each segment.
+        contents += (
+            (segment_path(log.path, full.end_offset, "snapshot"), encode_snapshot(full.snapshot))
+            for full in loaded.finishing
+            if full.end_offset < log.log_end_offset
+        )
     loaded.finishing.clear()
     transactions = loaded.producers.transactions
     indexes = unsaved_indexes(loaded.producers, log.log_end_offset)

@@ -175,6 +175,7 @@ class LogContext:
         "reserve",
         "sealed_ahead_bytes",
         "slow",
+        "stopping",
         "threads",
         "wal",
         "watched_until",
@@ -229,6 +230,8 @@ class LogContext:
         """The thread that runs slow file changes in order: indexes, snapshots, `partition-notes`, segment
         swaps and deletions.
         """
+        self.stopping = False
+        """Whether the broker is stopping. The janitor then skips the rolls that it has not finished."""
         self.accepting = True
         """Whether clients may append. False below log.dir.reserve.bytes and on a full disk."""
         self.checkpoints = checkpoints

@@ -541,11 +541,16 @@ class LogDirectory:
         if (limits := self._context.limits).producer_expiration_ms != expiration_ms:
             self._context.limits = dataclasses.replace(limits, producer_expiration_ms=expiration_ms)
 
+    def begin_stop(self) -> None:
+        """Leave the unfinished rolls to `close`, so that no step of a stop has to wait behind them."""
+        self._context.stopping = True
+
     async def close(self, clean: bool = True) -> None:
         """Flush the logs, save the state for a fast start, and release the lock.
 
         Without `clean`, nothing is flushed or saved, so the next start recovers as after a crash.
         """
+        self.begin_stop()
         self._checkpoints.close()
         self._space.stop()
         await self._context.settled()

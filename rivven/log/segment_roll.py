@@ -9,6 +9,9 @@ the uses of its key. An encrypted log whose key is unavailable refuses appends.
 A rolled segment is *finishing* until its last queued batch is written, and the janitor thread has saved its
 indexes and a snapshot of the producers at its end. Everything else runs on the event loop.
 
+That takes several syncs, so rolls can outrun the janitor. A stop does not wait for them: the janitor skips
+them, and `clean_shutdown` saves what they need in one go.
+
 Why a crash is safe
 -------------------
 - A new file and its directory are noted as unsynced, so the commit round of its first batch syncs both.
@@ -218,6 +221,8 @@ def _save_in_background(store: LogStore, loaded: LoadedLog, full: FullSegment) -
     keep_from = loaded.segments[0].base_offset if store.config.remote_storage_enable else LONG_MAX
 
     def job() -> None:
+        if store.context.stopping:
+            return
         error = None
         try:
             for path, content in aborted_contents:

@@ -88,3 +88,50 @@ def test_restore_does_not_keep_an_old_record_with_new_ones(tmp_path):
 
         let_ten_days_remain(broker, topic)
         broker.until(lambda: keys_in(broker, topic) == [b"recent", b"new"])
+
+
+def segment_count(broker):
+    """Of the partition that has the most."""
+    return max(len(list(partition.glob("*.log"))) for partition in (broker.data / "partitions").iterdir())
+
+
+def test_import_with_a_short_segment_ms_makes_few_segments(tmp_path):
+    with ShippedBroker(tmp_path, settings=SETTINGS) as broker:
+        with Client(broker.connection()) as client:
+            topic = client.create_topic(retention_ms=str(3650 * DAY_MS), segment_ms=str(DAY_MS // 24))
+        history = [(b"%d" % days, days) for days in range(100, 0, -1)]
+        send(broker, topic, *history)
+        assert segment_count(broker) == 3  # 1 % of the retention is 36.5 days.
+        assert keys_in(broker, topic) == [key for key, _ in history]
+
+
+def test_compaction_merges_the_segments_of_a_short_segment_ms(tmp_path):
+    with ShippedBroker(tmp_path, settings=SETTINGS) as broker:
+        with Client(broker.connection()) as client:
+            topic = client.create_topic(segment_ms="1", min_cleanable_dirty_ratio="0")
+            keys = [b"%d" % number for number in range(100)]
+            send(broker, topic, *((key, 0) for key in keys))
+            assert segment_count(broker) > 10
+            assert not alter(client, topic, cleanup_policy="compact,delete").error_code
+        broker.restart()  # Compaction waits for a checkpoint.
+        broker.until(lambda: keys_in(broker, topic) == keys and segment_count(broker) <= 3)
+
+
+SLOW_ROLLS = """
+import time
+from rivven.log import segment_roll
+save_index = segment_roll.save_index
+segment_roll.save_index = lambda *arguments: (time.sleep(1), save_index(*arguments))
+"""
+
+
+def test_stop_is_clean_although_finishing_the_rolls_would_outlast_its_limit(tmp_path):
+    with ShippedBroker(tmp_path, settings=SETTINGS).patch(SLOW_ROLLS, after_imports=True) as broker:
+        with Client(broker.connection()) as client:
+            topic = client.create_topic(retention_ms=str(100 * DAY_MS), segment_ms=str(DAY_MS // 2))
+        history = [(b"%d" % days, days) for days in range(98, 0, -2)]
+        send(broker, topic, *history, (b"now", 0))
+        assert segment_count(broker) == 50
+        assert broker.stop() == 0
+        broker.start()
+        assert keys_in(broker, topic) == [*(key for key, _ in history), b"now"]
