@@ -47,7 +47,7 @@ def replacement_problem(old: Sequence[bytes], new: Sequence[bytes], now_ms: int)
         return problem
     if own_problem(old, now_ms) or issuer_problem(old, now_ms):
         return None  # Clients refuse the old chain, so there is nothing to keep.
-    if problem := issuer_problem(new, now_ms):
+    if problem := issuer_problem(new, now_ms, old):
         return problem
     before, after = _valid_path(old, now_ms), _valid_path(new, now_ms)
     if not _stops_short(before, after):
@@ -71,10 +71,15 @@ def replacement_doubt(old: Sequence[bytes], new: Sequence[bytes], now_ms: int) -
     )
 
 
-def issuer_problem(chain: Sequence[bytes], now_ms: int) -> str | None:
-    """Why clients refuse the issuer of the server's certificate, if the file has it and it is no root."""
+def issuer_problem(chain: Sequence[bytes], now_ms: int, in_use: Sequence[bytes] = ()) -> str | None:
+    """Why clients refuse the issuer of the server's certificate, if the file has it and it is no root.
+
+    If the chain `in_use` leads to that issuer, clients have their own copy, and skip an expired one.
+    """
     path = _path(chain, now_ms)
     if len(path) < 2 or _is_root(path[1]) or _is_valid(path[1], now_ms):
+        return None
+    if (before := _path(in_use, now_ms)) and _have_same_root(before[-1], path[0]):
         return None
     return "no valid certificate in the file issued certificate 1: its issuer has expired or is not valid yet"
 

@@ -207,7 +207,7 @@ def _check_as_reload(pair: KeyPair, served: ServedChains, now: datetime) -> Iter
     except TlsConfigError as error:
         in_use = ()
         yield TlsFinding(key, path, WARNING, str(error))
-    if problem := own_problem(pair.chain, now_ms) or issuer_problem(pair.chain, now_ms):
+    if problem := own_problem(pair.chain, now_ms) or issuer_problem(pair.chain, now_ms, in_use):
         yield TlsFinding(key, path, PROBLEM, problem)
     elif problem := replacement_problem(in_use, pair.chain, now_ms):
         yield TlsFinding(key, path, PROBLEM, f"{problem}, so a reload keeps the chain in use")

@@ -26,6 +26,7 @@ CAS = {
     "new_lowest": Authority("new lowest", NEW_LOWER),
     "below_new_root": Authority("below", NEW_ROOT),
     "crossed_new_root": Authority("new root", ROOT, key=NEW_ROOT.key),
+    "expired_crossed_new_root": Authority("new root", ROOT, key=NEW_ROOT.key, seconds=-60.0),
     "namesake_of_upper": Authority("upper", ROOT),
     "namesake_of_root": Authority("root"),
     "expired_upper": Authority("upper", ROOT, key=UPPER.key, seconds=-60.0),
@@ -59,6 +60,8 @@ TAKEN = [
     ("upper: upper root", "below_new_root: below_new_root upper"),
     ("upper: upper", "root: upper"),
     ("root: root", "root:"),
+    ("new_root:", "new_root: expired_crossed_new_root"),
+    ("new_root: new_root", "new_root: expired_crossed_new_root"),
 ]
 TAKEN_WITH_A_WARNING = [
     ("lower: lower upper", "below_new_root: below_new_root"),
