@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING, Any, Final
 from rivven.rules.field_selection import Selection, Spot
 from rivven.rules.masks import Growth
 from rivven.rules.text_hook import TextHook
-from rivven.rules.walk_json import Guide, JsonTexts, JsonWalker
+from rivven.rules.walk_json import DECIMAL_ZERO, Guide, JsonTexts, JsonWalker
 from rivven.rules.walker import NotUnderstood
 
 if TYPE_CHECKING:
@@ -184,8 +184,8 @@ class EnvelopeWalker:
         own, value = self._keyword_guide(schema), Guide()
         if spot.mask is not None and self._schema_spot.mask is None:
             own.spot = spot  # The `doc` and `parameters` of a selected field can quote its values.
-        if kind == "bytes":  # A decimal needs at least one byte.
-            value.base64_zero = b"AA==" if name in _DECIMALS or parent in _DECIMALS else b""
+        if kind == "bytes":
+            value.base64_zero = DECIMAL_ZERO if name in _DECIMALS or parent in _DECIMALS else b""
         # A token would be no valid date, time or decimal.
         value.bits = 0 if name and kind != "string" and _KNOWN_NAME.fullmatch(name) else _BITS.get(kind, 64)
         if kind == "struct":

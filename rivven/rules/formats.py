@@ -6,10 +6,11 @@ from collections.abc import Callable, Sequence
 
 from rivven.rules.field_selection import Spot
 from rivven.rules.walk_avro import AvroWalker
-from rivven.rules.walk_json import JsonTexts, JsonWalker
+from rivven.rules.walk_json import DECIMAL_ZERO, Guide, JsonTexts, JsonWalker
 from rivven.rules.walk_protobuf import ProtobufWalker
 from rivven.rules.walker import Walker
 from rivven.schemas.shape import Shape
+from rivven.schemas.tag_paths import ANY_NAME
 
 
 def walker_of(
@@ -20,7 +21,24 @@ def walker_of(
         return AvroWalker(shape, root, masking, keys, texts)
     if shape.type == "PROTOBUF":
         return ProtobufWalker(shape, root, masking, keys, texts, earlier)
-    return JsonWalker(root, texts)
+    # A key's decimal stays a token, because a zero would make keys equal.
+    has_zeros = masking and not keys and shape.decimals
+    return JsonWalker(root, texts, _guide_to_decimals(shape.decimals) if has_zeros else None)
+
+
+def _guide_to_decimals(paths: Sequence[Sequence[str]]) -> Guide:
+    root = Guide()
+    for path in paths:
+        guide = root
+        for step in path:
+            if step == ANY_NAME:
+                guide.others = guide.others or Guide()
+                guide.items = [guide.others]
+                guide = guide.others
+            else:
+                guide = guide.members.setdefault(step.encode(errors="replace"), Guide())
+        guide.base64_zero = DECIMAL_ZERO
+    return root
 
 
 def checker_of(shape: Shape) -> Callable[[bytes], None]:

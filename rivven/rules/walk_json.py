@@ -30,6 +30,9 @@ Limit (Data rules): levels of JSON nested inside a JSON string. Refusal: deeper 
 name is withheld or refused.
 """
 
+DECIMAL_ZERO: Final = b"AA=="
+"""A masked decimal in base64. It needs at least one byte."""
+
 _QUOTE: Final = 34
 _PLUS: Final = 43
 _COMMA: Final = 44
@@ -180,8 +183,8 @@ def _skip_escape(data: bytes, at: i64) -> i64:
 
 
 class Guide:
-    """Tells the JSON walker how to mask a value in a Kafka Connect envelope, and the values inside it,
-    according to the envelope's schema.
+    """Tells the JSON walker how to mask a value from Kafka Connect, and the values inside it, according to
+    the schema in its envelope or in the registry.
     """
 
     def __init__(self, spot: Spot | None = None) -> None:
@@ -286,8 +289,9 @@ class JsonTexts:
 class JsonWalker(Walker):
     """Masks JSON without a schema. Each duplicate of a key is treated as a separate field."""
 
-    def __init__(self, root: Spot, texts: JsonTexts | None = None) -> None:
+    def __init__(self, root: Spot, texts: JsonTexts | None = None, guide: Guide | None = None) -> None:
         self._root = root
+        self._guide = guide
         self._texts = JsonTexts(Growth()) if texts is None else texts
         self._hook: TextHook | None = None
         self._parts: list[bytes] = []
@@ -301,7 +305,7 @@ class JsonWalker(Walker):
         self, data: bytes, start: i64, end: i64, indexes: tuple[int, ...], hook: TextHook | None
     ) -> bytes | None:
         # With a copy, the end of the bytes is the end of the value, and no loop has to look for it.
-        return self.part(data[start:end], None, None, hook, 0, "")
+        return self.part(data[start:end], None, self._guide, hook, 0, "")
 
     def end_of(self, data: bytes, start: i64) -> i64:
         """Returns the end of the object member's value that begins at `start`. Only for a walker without

@@ -62,3 +62,5 @@ class Shape(NamedTuple):
     """For JSON Schema, each `Mount` as a plain tuple."""
     part_tags: tuple[tuple[Any, ...], ...] = ()
     """For JSON Schema, each `PartTag` as a plain tuple."""
+    decimals: tuple[tuple[str, ...], ...] = ()
+    """For JSON Schema, the paths of Kafka Connect's decimals, whose texts are base64."""

@@ -11,6 +11,7 @@ from typing import Any, Final
 import msgspec
 
 from rivven.schemas.json.comparison import SchemaComparison
+from rivven.schemas.json.decimals import decimal_paths
 from rivven.schemas.json.documents import SchemaDocuments
 from rivven.schemas.json.reference_tags import find_mounts, find_part_tags
 from rivven.schemas.json.sample import sample_of
@@ -87,7 +88,7 @@ def sample(source: SchemaSource) -> Any:
 
 def shape(source: SchemaSource) -> Shape:
     """Returns the `Shape` that data rules need for a JSON Schema. JSON is masked without its schema, so the
-    shape has only the tagged fields, the places of references, and the schema texts for validation.
+    shape has only the tagged fields, the places of references and decimals, and the texts for validation.
     """
     documents = SchemaDocuments(source)
     return Shape(
@@ -96,4 +97,5 @@ def shape(source: SchemaSource) -> Shape:
         tagged_fields(documents),
         mounts=find_mounts(documents),
         part_tags=find_part_tags(documents),
+        decimals=decimal_paths(documents),
     )

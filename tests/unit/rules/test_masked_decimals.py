@@ -1,10 +1,12 @@
 """A masked decimal is a zero of one byte, because Java's BigInteger refuses an empty array."""
 
+import json
+
 import pytest
 
 from rivven.rules.rule import MaskField
 from tests.unit.rules.avro_values import read, walk, walker, written
-from tests.unit.rules.harness import Rules, prefixed, shape
+from tests.unit.rules.harness import Rules, prefixed, shape, token
 from tests.unit.rules.protobuf_values import library
 
 AMOUNT = b"\x07\xcf"
@@ -59,3 +61,34 @@ def test_decimals_in_protobuf_keep_a_byte(config):
     rules = Rules(config, shapes={1: shape("PROTOBUF", PROTOBUF)})
     masked = rules.masked(prefixed(1, b"\0" + message(AMOUNT, AMOUNT).SerializeToString()))
     assert library(PROTOBUF).FromString(masked[6:]) == message(b"\0", b"")
+
+
+@pytest.mark.parametrize("config", [MaskField(except_=("kept",)), MaskField(fields=("pay",))])
+def test_decimals_under_a_json_schema_stay_base64(config):
+    decimal = {"type": "number", "title": "org.apache.kafka.connect.data.Decimal", "connect.type": "bytes"}
+    fields = {
+        "one": decimal,
+        "numeric": decimal,
+        "optional": {"oneOf": [{"type": "null"}, {"$ref": "#/definitions/sum"}]},
+        "many": {"type": "array", "items": decimal},
+        "named": {"type": "object", "additionalProperties": decimal},
+        "variable": {"type": "object", "title": DEBEZIUM},
+        "text": {"type": "string"},
+    }
+    schema = {"properties": {"pay": {"properties": fields}, "kept": decimal}, "definitions": {"sum": decimal}}
+
+    def document(value, number, text):
+        pay = {"one": value, "optional": value, "many": [value], "named": {"a": value}, "text": text}
+        return {"pay": {**pay, "numeric": number, "variable": {"value": value}}, "kept": "B88="}
+
+    rules = Rules(config, shapes={1: shape("JSON", json.dumps(schema))})
+    masked = rules.masked(prefixed(1, json.dumps(document("B88=", 19.99, "B88=")).encode()))
+    assert json.loads(masked[5:]) == document("AA==", 0, "****")
+
+
+def test_decimal_in_a_key_with_a_json_schema_is_still_a_token():
+    schema = {"properties": {"sum": {"title": "org.apache.kafka.connect.data.Decimal"}}}
+    shapes = {1: shape("JSON", json.dumps(schema))}
+    rules = Rules(MaskField(fields=("sum",), when="write"), shapes=shapes, subjects={"t-key": (1,)})
+    key = rules.stored((prefixed(1, b'{"sum": "B88="}'), b"{}")).key
+    assert json.loads(key[5:]) == {"sum": token(b"B88=").decode()}
