@@ -50,7 +50,7 @@ class Masking:
         names = set(columns)
         selection = Selection([Selector("", MaskField(fields=tuple(self._fields)), {}, {})])
         for name in names:
-            if as_paths and "." in name:
+            if as_paths and ("." in name or name.endswith("]")):
                 selection.root.field((name,), ())
         reached = {field for _, _, field in selection.reached}
         steps = {"*", *map(_escape_pointer_step, names)}

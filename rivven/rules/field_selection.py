@@ -52,6 +52,7 @@ _NAMES_A_PATTERN: Final = 2
 _INDEX: Final = re.compile(r"\[(?:\*|[0-9]*)\]")
 _INDEX_IN_DATA: Final = re.compile(rb"\[([0-9]+)\]")
 _DOT: Final = 46
+_INDEX_END: Final = 93
 
 
 def dotted_names(field: str) -> list[str]:
@@ -182,14 +183,14 @@ class Spot:
         encoded = [name.encode() for name in names]
         spot = self._selection.below(self, encoded, identities, False)
         for name in encoded:
-            if _has_dot(name, 0, len(name)):
+            if _may_be_path(name, 0, len(name)):
                 spot = spot._joined_with(self._at_path(name))
         return spot
 
     def member(self, data: bytes, start: i64, end: i64) -> Spot:
         """Returns the `Spot` (field tree position) of the object member or map entry `data[start:end]`."""
         spot = self._named(data, start, end)
-        if self._selection.has_names and _has_dot(data, start, end):
+        if self._selection.has_names and _may_be_path(data, start, end):
             return spot._joined_with(self._at_path(data[start:end]))
         return spot
 
@@ -262,7 +263,10 @@ def _other_names(
     return [name for each in identities for name in by_identity.get(each, []) if name not in own]
 
 
-def _has_dot(data: bytes, at: i64, end: i64) -> bool:
+def _may_be_path(data: bytes, at: i64, end: i64) -> bool:
+    """Whether a name has a dot, or ends like `emails[0]`."""
+    if at < end and data[end - 1] == _INDEX_END:
+        return True
     while at < end:  # Compiled, this loop is faster than a call of `find`.
         byte: i64 = data[at]
         if byte == _DOT:

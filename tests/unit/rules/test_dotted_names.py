@@ -40,6 +40,16 @@ def test_what_a_mask_does_to_a_dotted_name(config, expected):
     assert seen({"card.pan": PAN}, config) == {"card.pan": expected}
 
 
+def test_an_index_makes_a_name_a_path_without_a_dot():
+    value = {"pans[0]": PAN, "pans[0][1]": PAN, "cards[0]": {"number": PAN}, "pans[x]": PAN, "ids[0]": PAN}
+    assert seen(value, MaskField(fields=("pans", "cards.number"))) == value | {
+        "pans[0]": "****",
+        "pans[0][1]": "****",
+        "cards[0]": {"number": "****"},
+    }
+    assert seen({"ids[0]": PAN}, MaskField(except_=("ids[0]",))) == {"ids[0]": PAN}
+
+
 def test_paths_go_on_below_a_dotted_name_in_both_readings():
     value = {"a.b": {"c": PAN, "d": PAN, "e": PAN}}
     assert seen(value, MaskField(fields=("/a/b/c", "/a.b/d"))) == {
