@@ -75,6 +75,17 @@ spec:
           annotations:
             summary: A node of the cluster is not serving.
           # What to do: `rivven cluster status` names it. Do not stop another node meanwhile.
+        - alert: RivvenNodeNotScraped
+          # Each scraped process has one such series. A target that fails counts too, because it raises RivvenDown.
+          expr: >-
+            max without (instance, pod, node_id) (rivven_cluster_nodes_alive)
+            > count without (instance, pod, node_id) (rivven_cluster_nodes_alive or up{job="rivven"} == 0)
+          for: 10m
+          labels: {severity: warning}
+          annotations:
+            summary: A node or process is no target of Prometheus, so its metrics and alerts are missing.
+          # What to do: [Add a target](docs/operate/monitoring.md#scrape-with-prometheus) for each node that
+          # `rivven cluster status` lists. A cluster's targets may differ only in `instance`, `pod` and `node_id`.
         - alert: RivvenClockWrong
           # Findings: CLOCKS_APART
           expr: abs(rivven_clock_skew_seconds) > 10 or increase(rivven_clock_leaps_total[15m]) > 0
@@ -125,8 +136,11 @@ spec:
             summary: Some logs of a broker are offline.
           # What to do: Its log has the reason. For damage, stop it and run `rivven log verify`.
         - alert: RivvenDiskFilling
-          # The processes of a machine share its disk.
-          expr: 4 * min without (node_id) (rivven_disk_free_bytes) < sum without (node_id) (rivven_log_bytes)
+          # The processes of a machine share its disk. They differ in `node_id`, or in the port of `instance`.
+          expr: >-
+            4 * label_replace(min without (node_id) (rivven_disk_free_bytes), "machine", "$1", "instance", "(.*?)(:[0-9]+)?")
+            < ignoring (instance) group_left sum without (instance, node_id)
+            (label_replace(rivven_log_bytes, "machine", "$1", "instance", "(.*?)(:[0-9]+)?"))
           for: 10m
           labels: {severity: warning}
           annotations:

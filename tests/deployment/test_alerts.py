@@ -25,8 +25,9 @@ CAUSES = [
     ("HealthWarning", 'rivven_findings{code="CHECK_FAILED",severity="unknown"}', "0+0", "1+0"),
     ("NoQuorum", "rivven_cluster_has_leader", "1+0", "0+0"),
     ("NoQuorum", "rivven_cluster_leased", "1+0", "0+0"),
-    ("NodeMissing", "rivven_cluster_nodes_alive", "3+0", "2+0"),
-    ("NodeMissing", "rivven_cluster_nodes", "3+0", "4+0"),
+    ("NodeMissing", "rivven_cluster_nodes_alive", "1+0", "0+0"),
+    ("NodeMissing", "rivven_cluster_nodes", "1+0", "2+0"),
+    ("NodeNotScraped", "rivven_cluster_nodes_alive", "1+0", "2+0"),
     ("ClockWrong", "rivven_clock_skew_seconds", "2+0", "-11+0"),
     ("ClockWrong", "rivven_clock_leaps_total", "1+0", "0+0x10 1+0"),
     ("ExpiryHeld", "rivven_clock_expiry_held", "0+0", "1+0"),
@@ -139,14 +140,22 @@ def found(code):
 
 
 def incident(controller, other_node, *firing):
-    """A test for promtool with the constant series of two nodes. Each of `firing` must fire exactly once."""
+    """A test for promtool with the series of two nodes, beside a third that has nothing to report."""
+    nodes = {"a": {"up": 1} | controller, "b": other_node, "c": {"up": 1, "rivven_cluster_nodes_alive": 1}}
+    return targets({f'instance="{node}",pod="{node}"': series for node, series in nodes.items()}, *firing)
+
+
+def targets(series_by_labels, *firing):
+    """A test for promtool with constant series. Each alert must fire as often as `firing` names it."""
     given = [
-        {"series": labelled(name, f'job="rivven",instance="{node}",pod="{node}"'), "values": f"{value}+0x20"}
-        for node, series in (("a", {"up": 1} | controller), ("b", other_node))
+        {"series": labelled(name, f'job="rivven",{labels}'), "values": f"{value}+0x20"}
+        for labels, series in series_by_labels.items()
         for name, value in series.items()
     ]
     query = 'count by (alertname) (ALERTS{alertstate="firing"})'
-    expected = [{"labels": f'{{alertname="Rivven{name}"}}', "value": 1} for name in firing]
+    expected = [
+        {"labels": f'{{alertname="Rivven{name}"}}', "value": firing.count(name)} for name in {*firing}
+    ]
     return {
         "interval": "1m",
         "input_series": given,
@@ -185,6 +194,28 @@ def test_one_cause_pages_once_and_still_pages_where_its_own_alert_misses_it(tmp_
         ),
     ]
     check_rules(tmp_path, incidents)
+
+
+@pytest.mark.interop
+@pytest.mark.slow
+def test_alerts_know_the_processes_of_a_machine_as_targets_of_their_own(tmp_path):
+    first, second, third = (f'instance="a:{port}"' for port in (9094, 9104, 9114))
+    serving = {"up": 1, "rivven_cluster_nodes_alive": 3}
+    merged = {f'instance="a:9644",node_id="{node}"': serving for node in (1, 1001, 2001)}
+    other_cluster = {'instance="b:9094",namespace="other"': serving | {"rivven_cluster_nodes_alive": 1}}
+    disk = {"up": 1, "rivven_disk_free_bytes": 1e9, "rivven_log_bytes": 3e9}
+    cases = [
+        targets({first: serving, second: serving, third: serving} | other_cluster),
+        targets(merged),
+        targets({first: serving}, "NodeNotScraped"),
+        targets({first: serving, third: serving} | other_cluster, "NodeNotScraped"),
+        targets({first: serving, second: serving, third: {"up": 0}}, "Down"),
+        targets({first: serving, third: {"up": 0}}, "Down", "NodeNotScraped"),
+        targets({first: disk, second: disk}, "DiskFilling", "DiskFilling"),
+        targets({first: disk, 'instance="b:9094"': disk}),
+        targets({'instance="a"': disk, 'instance="b"': disk}),
+    ]
+    check_rules(tmp_path, cases)
 
 
 WITHOUT_FINDING = {"RivvenHealthError": "It fires for the findings themselves."}

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 import re
+from contextlib import contextmanager
 
 import pytest
 import yaml
@@ -13,6 +14,7 @@ from tests.deployment.programs import required
 from tests.deployment.prometheus import prometheus_in
 from tests.deployment.sites import section
 from tests.dev.runbook import Operator
+from tests.shipped.ports import free_ports
 from tests.shipped.waiting import until
 
 pytestmark = [pytest.mark.interop, pytest.mark.slow, pytest.mark.timeout(600)]
@@ -22,13 +24,20 @@ USER, TOKEN, RULE_FILE, SCRAPE = section("Scrape with Prometheus", "monitoring.m
 
 @pytest.fixture(scope="module")
 def operator(tmp_path_factory):
+    with serving(Operator(tmp_path_factory.mktemp("monitoring"))) as made:
+        yield made
+
+
+@contextmanager
+def serving(made, settings=""):
     required("jq")
-    made = Operator(tmp_path_factory.mktemp("monitoring"))
     made.environment |= {"HOME": str(made.directory), "XDG_CONFIG_HOME": str(made.directory / ".config")}
     (made.directory / "k8s").symlink_to(ROOT / "k8s")
     made.types("rivven setup 127.0.0.1 --use && cp -a rivven-setup/node-1/etc/. /etc/rivven")
     for file in (made.etc / "rivven.yaml", made.directory / ".config/rivven/profiles.yaml"):
         file.write_text(made.adapted(file.read_text()))
+    with (made.etc / "rivven.yaml").open("a") as config:
+        config.write(settings)
     try:
         made.serves("rivven server --config /etc/rivven/rivven.yaml")
         made.types(
@@ -39,8 +48,14 @@ def operator(tmp_path_factory):
         made.stops()
 
 
-def scraping(operator, config=SCRAPE):
-    """The page's block for this one node, at a faster pace."""
+def scraping(operator, config=SCRAPE, further_ports=()):
+    """The page's block for this one machine, at a faster pace. Only `further_ports` stay beside 9094."""
+    for port in re.findall(r":(91\d4)\n", config):
+        here = f"{operator.admin_port + int(port) - 9094}\n"
+        if int(port) in further_ports:
+            config = config.replace(f":{port}\n", f":{here}")
+        else:
+            config = re.sub(rf" *- \S+:{port}\n", "", config)
     config = re.sub(r" *- broker-[23]\..*\n", "", config).replace("broker-1.example.com", "127.0.0.1")
     return prometheus_in(operator.directory, operator.adapted(config).replace("15s", "1s"))
 
@@ -70,6 +85,27 @@ def test_prometheus_gets_the_metrics_with_the_labels_of_the_shipped_rules_and_da
         assert [rule["name"] for rule in group["rules"]] == [rule["alert"] for rule in shipped]
         [down] = [rule["query"] for rule in group["rules"] if rule["name"] == "RivvenDown"]
         assert values(ask, down) == []
+
+
+@pytest.mark.cluster
+def test_prometheus_sees_every_process_and_an_alert_notices_a_missing_one(tmp_path):
+    [processes] = map(yaml.safe_load, re.findall(r"`(processes: .*?)`", SCRAPE))
+    machine = Operator(tmp_path)
+    machine.port = free_ports(23)
+    machine.admin_port, processes["processes"]["peer_port"] = machine.port + 1, machine.port + 2
+    with serving(machine, yaml.safe_dump(processes)):
+        machine.types(TOKEN + "rivven topic create spread --partitions 3")
+        machine.types("for n in 0 1 2; do rivven produce spread one --partition $n; done")
+        produced = 'rivven_topic_produced_records_total{topic="spread"}'
+        with scraping(machine, further_ports=(9104, 9114)) as ask:
+            until(lambda: values(ask, produced) == ["1"] * 3, why=lambda: ask("targets"))
+            assert values(ask, 'up{job="rivven"}') == ["1"] * 3
+            [group] = ask("rules")["groups"]
+            [missing] = [rule["query"] for rule in group["rules"] if rule["name"] == "RivvenNodeNotScraped"]
+            assert values(ask, missing) == []
+        with scraping(machine, further_ports=(9114,)) as ask:
+            until(lambda: values(ask, produced) == ["1"] * 2, why=lambda: ask("targets"))
+            assert values(ask, missing) == ["3"]
 
 
 def test_scrape_without_the_token_is_refused(operator):
