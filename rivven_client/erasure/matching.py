@@ -109,6 +109,10 @@ class RecordMatcher:
         self._having: set[SchemaId | None] = set()
         self._last: _LastValue | None = None
         """The value that was decoded last, which several places and the count of near misses all need."""
+        self._value_schemas: set[SchemaId] = set()
+        """The schemas that the values so far have named."""
+        self._has_binary_keys = False
+        """Whether a key so far had the size of a Long or UUID, and no schema."""
         self._lacks_schemas = False
         """Whether the registry or a format's library has failed `decoded`, which then asks no more.
 
@@ -300,8 +304,15 @@ class RecordMatcher:
         """Returns a key decoded by its schema or as JSON, or else its bytes.
 
         `named` says that these bytes are an identifier.
+        """
+        if of_value := _schema_of(value or b"", headers, "value"):
+            self._value_schemas.add(of_value[0])
+        decoded = self._read_key(named, key, headers)
+        self._has_binary_keys |= decoded is key and len(key) in BINARY_SIZES
+        return decoded
 
-        A Long, a UUID or a hash may look as if it began with a schema id. Looking that id up would send a
+    def _read_key(self, named: bool, key: bytes, headers: Headers) -> Any:
+        """A Long, a UUID or a hash may look as if it began with a schema id. Looking that id up would send a
         part of the identifier to the registry, so such a key is decoded only if the id is expected.
         """
         marked = _schema_of(key, headers, "key")
@@ -312,7 +323,7 @@ class RecordMatcher:
                 if not self._keys.expects(marked[0]):
                     return key
                 if not self._keys.is_usual(marked[0]):
-                    return self._guess_key(named, key, marked, _schema_of(value or b"", headers, "value"))
+                    return self._guess_key(named, key, marked)
             try:
                 return self._keys.load(*marked)
             except Unsearchable:
@@ -323,21 +334,15 @@ class RecordMatcher:
                 return json_in(key)
         return key
 
-    def _guess_key(
-        self,
-        named: bool,
-        key: bytes,
-        marked: tuple[SchemaId, bytes],
-        of_value: tuple[SchemaId, bytes] | None,
-    ) -> Any:
+    def _guess_key(self, named: bool, key: bytes, marked: tuple[SchemaId, bytes]) -> Any:
         """Decodes a key that seems to name a registered schema, in a topic without a subject for its keys."""
         try:
             decoded = self._keys.load(*marked, is_guess=True)
         except (Unsearchable, ClientFailed):  # `raw_bytes` judges what remains undecoded.
             return key
         # A subject `TOPIC-RECORD` does not say whether it is for keys or for values.
-        is_of_value = of_value is not None and of_value[0] == marked[0]
-        if len(key) not in BINARY_SIZES or (self._keys.is_named_after_topic(marked[0]) and not is_of_value):
+        is_doubtful = self._has_binary_keys or marked[0] in self._value_schemas
+        if len(key) not in BINARY_SIZES or (self._keys.is_named_after_topic(marked[0]) and not is_doubtful):
             return decoded
         return key if named else AmbiguousKey(decoded)
 
