@@ -120,8 +120,6 @@ class SubjectDecoder:
         schema = self._schemas[schema_id]
         if isinstance(schema, str):
             raise Unsearchable(schema)
-        if not is_guess:
-            self._in_use.add(schema_id)
         found = split_indexes(content) if schema[0] == "PROTOBUF" else ((), content)
         try:
             if found is not None:
@@ -130,7 +128,10 @@ class SubjectDecoder:
                     self._loaders[writer] = None  # A schema that fails is not tried again.
                     self._loaders[writer] = self._loader(schema, found[0])
                 if load := self._loaders.get(writer):
-                    return load(found[1])
+                    decoded = load(found[1])
+                    if not is_guess:
+                        self._in_use.add(schema_id)
+                    return decoded
         except ClientFailed:
             raise
         except Exception:  # noqa: BLE001, S110 - the libraries raise many kinds, whose texts may quote the record

@@ -85,6 +85,13 @@ def test_long_key_that_equals_an_avro_key_of_another_topic_is_only_a_near_miss(d
     assert [offset for _, offset, *_ in desk.stored(topic)] == [0, 2, 3]
 
 
+def test_key_that_its_schema_cannot_decode_does_not_vouch_for_a_later_long(desk):
+    twin = key_writer(desk, "{}")(ANN)
+    topic = desk.topic((twin[:5] + b"\xff" * 7, "v"), (twin, "Bob's"))
+    plan = desk.find(topic, keys=[ANN])
+    assert offsets(plan) == {topic: []} and near_misses(plan) == {"--key-field id=ID": [1]}
+
+
 def test_long_key_that_the_schema_of_its_value_can_decode_is_only_a_near_miss(desk):
     topic = desk.topic()
     write = key_writer(desk, f"{topic}-{{}}")
