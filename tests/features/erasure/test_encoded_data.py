@@ -100,6 +100,17 @@ def test_long_key_that_the_schema_of_its_value_can_decode_is_only_a_near_miss(de
     assert offsets(plan) == {topic: []} and near_misses(plan) == {"--key-field id=ID": [0]}
 
 
+@pytest.mark.parametrize("earlier", ["a plain Long key", "a value of that schema"])
+def test_tombstone_whose_long_key_fits_a_value_schema_of_the_topic_is_only_a_near_miss(desk, earlier):
+    topic = desk.topic()
+    write = key_writer(desk, f"{topic}-{{}}")
+    first = ((7).to_bytes(8), "v") if earlier == "a plain Long key" else ("7", write(BOB))
+    desk.send(topic, first, (write(ANN), None))
+    plan = desk.find(topic, keys=[ANN])
+    assert offsets(plan) == {topic: []} and near_misses(plan) == {"--key-field id=ID": [1]}
+    assert offsets(desk.find(topic, keys=[int.from_bytes(write(ANN))])) == {topic: [1]}
+
+
 def test_near_miss_in_an_ambiguous_key_without_fields_names_an_option_that_takes_it(desk):
     mark = b"\0" + desk.admin.register_schema(fresh("ids"), '"long"').to_bytes(4)
     topic = desk.topic((mark + avro('"long"', ANN), "v"))
