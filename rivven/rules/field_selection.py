@@ -34,7 +34,7 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 
 from rivven.rules.masks import PLAIN_MASK, TOKEN_MASK, Growth, Mask, Tokenizer
 from rivven.rules.rule import MaskField
-from rivven.rules.walker import NESTING_MAX, NotUnderstood
+from rivven.rules.walker import NESTING_MAX, NotUnderstood, substitute
 
 if TYPE_CHECKING:
     from mypy_extensions import i64
@@ -212,7 +212,7 @@ class Spot:
     def _at_path(self, name: bytes) -> Spot:
         """Follows a name such as `cards.0.number` or `cards[0].number` as if its value were nested."""
         if b"[" in name:
-            name = _INDEX_IN_DATA.sub(rb".\1", name).removeprefix(b".")
+            name = substitute(_INDEX_IN_DATA, _index_as_part, name).removeprefix(b".")
         spot, start = self, 0
         while (end := name.find(b".", start)) >= 0:  # `split` would multiply the size of a name of dots.
             spot, start = spot._at_part(name[start:end]), end + 1
@@ -261,6 +261,10 @@ def _other_names(
 ) -> list[bytes]:
     """Return the names that a field has in other versions of its schema, without its `own` names."""
     return [name for each in identities for name in by_identity.get(each, []) if name not in own]
+
+
+def _index_as_part(found: re.Match[bytes]) -> bytes:
+    return b"." + found[1]
 
 
 def _may_be_path(data: bytes, at: i64, end: i64) -> bool:

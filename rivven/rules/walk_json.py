@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import re
 from base64 import b64decode, b64encode
-from collections.abc import Callable
 from typing import TYPE_CHECKING, Final
 
 from rivven.rules.field_selection import Spot
@@ -18,6 +17,7 @@ from rivven.rules.walker import (
     display_name,
     is_utf8,
     join_fragments,
+    substitute,
 )
 
 if TYPE_CHECKING:
@@ -76,17 +76,6 @@ _REACHED_MAX: Final = 64
 Refusal: `INVALID_RECORD` (87); on read the record is withheld."""
 
 
-def _substitute(pattern: re.Pattern[bytes], new: Callable[[re.Match[bytes]], bytes], text: bytes) -> bytes:
-    if len(text) <= LOOSE_PARTS:
-        return pattern.sub(new, text)
-    # `re.sub` would keep every fragment in memory until it returns.
-    result, copied = bytearray(), 0
-    for found in pattern.finditer(text):
-        result.extend(text[copied : found.start()] + new(found))
-        copied = found.end()
-    return bytes(result) + text[copied:]
-
-
 def _decode_escape(found: re.Match[bytes]) -> bytes:
     escape = found.group()
     if len(escape) == 2:
@@ -97,7 +86,7 @@ def _decode_escape(found: re.Match[bytes]) -> bytes:
 
 def unescaped(raw: bytes) -> bytes:
     """The bytes with each escape of JSON replaced by its character in UTF-8."""
-    return _substitute(_ESCAPE, _decode_escape, raw)
+    return substitute(_ESCAPE, _decode_escape, raw)
 
 
 def _escape_match(found: re.Match[bytes]) -> bytes:
@@ -110,7 +99,7 @@ def _escape_text(text: bytes) -> bytes:
     while at < size:
         byte: i64 = text[at]
         if byte < 32 or byte in (_QUOTE, _BACKSLASH):
-            return _substitute(
+            return substitute(
                 _NEEDS_ESCAPE, _escape_match, text.replace(b"\\", b"\\\\").replace(b'"', b'\\"')
             )
         at += 1
@@ -270,7 +259,8 @@ class JsonTexts:
         for _ in range(TEXT_LEVELS_MAX):
             for found in _NAME.finditer(text):
                 name = unescaped(found[1] or found[2] or b"")
-                self.growth.spend(len(reached))
+                # Each spot follows each part of a name that is a path.
+                self.growth.spend(len(reached) * (1 + name.count(b".") + name.count(b"[")))
                 for member in [each.member(name, 0, len(name)) for each in reached]:
                     if member.mask is not None or member.item().mask is not None:
                         return True

@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import re
 from abc import abstractmethod
+from collections.abc import Callable
 from typing import TYPE_CHECKING, Final
 
 from rivven.rules.text_hook import TextHook
@@ -84,3 +85,14 @@ def is_utf8(data: bytes, start: i64, end: i64) -> bool:
 def display_name(name: bytes) -> str:
     """Returns a field name from a record for use in error messages, or `*` if the name looks like data."""
     return name.decode() if _HARMLESS_NAME.fullmatch(name) else "*"
+
+
+def substitute(pattern: re.Pattern[bytes], new: Callable[[re.Match[bytes]], bytes], text: bytes) -> bytes:
+    if len(text) <= LOOSE_PARTS:
+        return pattern.sub(new, text)
+    # `re.sub` would keep every fragment in memory until it returns.
+    result, copied = bytearray(), 0
+    for found in pattern.finditer(text):
+        result.extend(text[copied : found.start()] + new(found))
+        copied = found.end()
+    return bytes(result) + text[copied:]

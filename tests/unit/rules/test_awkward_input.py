@@ -68,12 +68,13 @@ def test_registry_refuses_a_schema_that_data_rules_cannot_traverse(monkeypatch):
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("kind", ["json", "escapes", "avro", "records"])
+@pytest.mark.parametrize("kind", ["json", "escapes", "indexes", "avro", "records"])
 def test_many_small_masks_take_little_memory(kind):
     rules = Rules(MaskField(fields=("a",)), shapes={1: avro("a", type={"type": "array", "items": "int"})})
     values = {
         "json": lambda digit: [b'{"a":[%s0]}' % (b"%d, " % digit * 40_000)],
         "escapes": lambda digit: [b'{"a":"%s"}' % (b"\\n" * 50_000 if digit else b"****")],
+        "indexes": lambda digit: [b'{"b%s.a":%d}' % (b"[10]" * 40_000, digit)],
         "avro": lambda digit: [prefixed(1, b"\x80\x80\x10" + bytes([digit]) * 2**17 + b"\0")],
         "records": lambda digit: [b'{"a":%d}' % digit] * 10_000,
     }[kind]

@@ -91,6 +91,16 @@ def test_pii_patterns_see_through_escapes_in_embedded_json_and_keep_it_valid():
     assert Rules(both).masked(value) == nested('{"a":"****","n":0}', 1).encode()
 
 
+@pytest.mark.parametrize("part", [".", "[0]"])
+def test_each_part_of_a_name_in_malformed_json_counts_as_work(part):
+    rules = Rules(MaskField(fields=("/t" + "/c" * 20,)))
+    start = '{"c": ' * 10
+    plain, path = (batch_of(json.dumps({"t": f'{start}{{"{x * 999}": '}).encode()) for x in ("x", part))
+    rules.read(plain, work_max=3 * len(plain))
+    with pytest.raises(NeedsWorker):
+        rules.read(path, work_max=3 * len(path))
+
+
 def test_masking_embedded_json_is_bounded_in_depth_and_work():
     rules = Rules(CARDS)
     deepest = nested('{"card":4111}', TEXT_LEVELS_MAX)
