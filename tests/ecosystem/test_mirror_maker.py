@@ -2,15 +2,26 @@
 
 from __future__ import annotations
 
+import re
+
 import pytest
-from confluent_kafka import Consumer, TopicPartition
+from confluent_kafka import Consumer, Producer, TopicPartition
 from confluent_kafka.admin import AlterConfigOpType, ConfigEntry, ConfigResource, NewPartitions
 
+from tests.dev.runbook import blocks
 from tests.ecosystem.installing import java_command
-from tests.ecosystem.manual import Topics
+from tests.ecosystem.manual import GUIDES, Topics
 from tests.shipped.connection import Connection
+from tests.shipped.waiting import until
 
 pytestmark = pytest.mark.nightly
+
+MIGRATION = GUIDES.parent / "start/move-from-kafka.md"
+
+
+def start_mirror_maker(manual):
+    main = "org.apache.kafka.connect.mirror.MirrorMaker"
+    return manual.start("mirror", java_command("connect", main, "mirror.properties"))
 
 
 def retention(topics, topic):
@@ -54,8 +65,7 @@ def test_mirror_maker_copies_records_settings_and_offsets_in_both_directions(man
     both = Direction(there, here, "orders", "shipping"), Direction(here, there, "invoices", "accounting")
     for direction in both:
         direction.feed()
-    main = "org.apache.kafka.connect.mirror.MirrorMaker"
-    mirror = manual.start("mirror", java_command("connect", main, "mirror.properties"))
+    mirror = start_mirror_maker(manual)
     mirror.until(lambda: all(direction.arrived() for direction in both))
 
     mirror.stop()
@@ -69,3 +79,53 @@ def test_mirror_maker_copies_records_settings_and_offsets_in_both_directions(man
         copied = direction.target.read(direction.topic)
         assert len(copied) == 202 and copied == direction.source.read(direction.topic)
     assert not manual.unused_rights()
+
+
+def abort_and_commit(topics, topic, committed):
+    producer = Producer(topics.connection.librdkafka(transactional_id="shop"))
+    producer.init_transactions(120)
+    for value, end in ("aborted", producer.abort_transaction), (committed, producer.commit_transaction):
+        producer.begin_transaction()
+        producer.produce(topic, value)
+        assert producer.flush(120) == 0
+        end(120)
+
+
+def test_mirror_maker_copies_no_aborted_record_in_either_direction(manual, kafka):
+    manual.replaced["kafka.example.com:9092"] = kafka.bootstrap
+    manual.follow("mirror", "MirrorMaker 2")
+    here, there = manual.topics, Topics(Connection(kafka.bootstrap))
+    abort_and_commit(there, there.create_topic("orders"), "order")
+    abort_and_commit(here, here.create_topic("invoices"), "invoice")
+    mirror = start_mirror_maker(manual)
+    mirror.until(lambda: "order" in here.values("orders") and "invoice" in there.values("invoices"))
+    assert (here.values("orders"), there.values("invoices")) == (["order"], ["invoice"])
+
+
+def test_way_back_of_the_migration_guide_gives_kafka_each_committed_record_once(manual, kafka):
+    here, there = manual.topics, Topics(Connection(kafka.bootstrap))
+    history = [f"old {number}" for number in range(100)]
+    there.write(there.create_topic("orders"), history)
+    source = there.connection.librdkafka_file(manual.directory / "kafka.properties")
+    api = "--admin-url", manual.broker.admin_url()
+    manual.rivven(*api, "bridge", "create", "from-kafka", "--from", source, "--topics", "orders*")
+    until(lambda: here.values("orders") == history, 120)
+    manual.rivven(*api, "bridge", "promote", "from-kafka")
+
+    manual.replaced["kafka.example.com:9092"] = kafka.bootstrap
+    manual.follow("mirror", "MirrorMaker 2")
+    manual.grant("topic:orders", "describe")
+    [(_, lines)] = blocks(MIGRATION, "The way back")
+    with (manual.directory / "mirror.properties").open("a") as file:
+        file.write(lines)
+    mirror = start_mirror_maker(manual)
+    [is_ready] = re.findall(r"once its log says `(.+?)`", MIGRATION.read_text())
+    mirror.until(lambda: is_ready in mirror.log.read_text())
+    abort_and_commit(here, "orders", "new")
+    mirror.until(lambda: "new" in there.values("orders"))
+
+    mirror.stop()
+    abort_and_commit(here, "orders", "while it was down")
+    mirror.start()
+    mirror.until(lambda: "while it was down" in there.values("orders"))
+    assert there.values("orders") == here.values("orders") == [*history, "new", "while it was down"]
