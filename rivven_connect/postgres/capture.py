@@ -696,6 +696,8 @@ class Capture:
         ):
             writer.write(mark, op, before, after, lsn, txid, at_us + EPOCH_US, "false", self._last_commit)
             self._uncommitted += 1
+            if writer.envelope.has_placeholder(before, after):
+                self._followed.mark_placeholder(table)
             # An enum label that the catalog has not shown yet may be new, or a renamed one.
             for index, type_oid, labels in self._enums[oid]:
                 if after and isinstance(label := after[index], str) and label not in labels:

@@ -7,9 +7,9 @@ from contextlib import contextmanager
 from typing import NamedTuple
 
 from rivven_connect.masking import Masking
-from rivven_connect.postgres.database import Database, SourceTable
+from rivven_connect.postgres.database import Database, SourceTable, addition_sql
 from rivven_connect.postgres.envelope import topic_of
-from rivven_connect.postgres.names import is_pattern, matches, name_of, parts_of, quoted
+from rivven_connect.postgres.names import is_pattern, matches, name_of, parts_of
 from rivven_connect.postgres.settings import PostgresSettings, SourceStopped, TableStopped
 from rivven_connect.postgres.standbys import sync_standby_warnings
 from rivven_shared.listing import first_few
@@ -106,7 +106,7 @@ def check_database(
         raise SourceStopped(f"MaskField names {', '.join(unknown)}, which no table has; correct `fields`")
     # Of two tables with one topic, the one that already writes to it goes on.
     topics = _topics(name, settings, sorted(names, key=lambda each: each not in known), selection)
-    publication = _check_publication(name, settings, selection, database)
+    publication = _check_publication(name, settings, selection, database, held)
     to_publish = selection.tables()
     for each in held.keys() & selection.fit.keys():
         selection.stop(each, held[each])
@@ -199,7 +199,7 @@ def spelling_of(topic: str) -> str:
 
 
 def _check_publication(
-    name: str, settings: PostgresSettings, selection: _Selection, database: Database
+    name: str, settings: PostgresSettings, selection: _Selection, database: Database, held: Collection[str]
 ) -> tuple[bool, bool, bool]:
     """Returns whether the publication exists, and whether the source must set its options and its tables."""
     publication, own = settings.publication_of(name), settings.publication is None
@@ -230,15 +230,15 @@ def _check_publication(
         if published.get(table.name) or (may_alter and database.may_publish([table], create=False)):
             continue
         if own and selection.is_being_set_up(table.name):
-            raise _publish_denied_error(
-                database.publication_sql(publication, selection.tables(), exists=True)
-            )
+            lacked = [each for each in selection.tables() if not published.get(each.name)]
+            additions = (addition_sql(publication, each, is_listed=each.name in published) for each in lacked)
+            raise _publish_denied_error("; ".join(additions))
         selection.stop(table.name, _unpublished(publication, table, published))
     tables = selection.tables()
-    missing = any(not published.get(table.name) for table in tables)
+    missing = any(not published.get(table.name) for table in tables if table.name not in held)
     surplus = published.keys() - selection.fit.keys() - selection.stopped.keys()
     sets_tables = own and (missing or bool(surplus))
-    if sets_tables and not (found.owned and database.may_publish(tables, create=False)):
+    if sets_tables and not found.owned:
         raise _publish_denied_error(database.publication_sql(publication, tables, exists=True))
     return True, sets_options, sets_tables
 
@@ -250,12 +250,8 @@ def _unpublished(publication: str, table: SourceTable, published: Collection[str
             f"the publication {publication} publishes {table.name} as part of {root}; list that parent "
             "table in `tables`"
         )
-    alter = f"alter publication {quoted(publication)}"
-    drop = f"{alter} drop table {table.sql}; " if table.name in published else ""
-    return (
-        f"the publication {publication} lacks changes of {table.name}; let its owner run: "
-        f"{drop}{alter} add table {table.sql}"
-    )
+    addition = addition_sql(publication, table, is_listed=table.name in published)
+    return f"the publication {publication} lacks changes of {table.name}; let its owner run: {addition}"
 
 
 def _publish_denied_error(statement: str) -> SourceStopped:

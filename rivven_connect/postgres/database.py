@@ -14,6 +14,7 @@ from types import SimpleNamespace
 from typing import Any, NamedTuple
 
 import psycopg2
+from psycopg2.errors import InvalidParameterValue
 from psycopg2.extensions import encodings
 from psycopg2.extras import LogicalReplicationConnection
 
@@ -105,6 +106,14 @@ where case when relpages > 0 or oid in (
     when pg_relation_size(oid) = 0 then pg_relation_filenode(oid) = file end
 """
 
+# As in _EMPTY, a size is not asked for while a migration has its lock.
+_WITH_LARGE_VALUES = """
+select c.oid from pg_class c join pg_class toast on toast.oid = c.reltoastrelid
+where c.oid = any(%s::oid[]) and c.relreplident <> 'f' and case when toast.relpages > 0 then true
+    when toast.oid in (select relation from pg_locks where mode = 'AccessExclusiveLock') then false
+    else pg_relation_size(toast.oid) > 0 end
+"""
+
 _RELATIVES = """
 with recursive up(oid) as (
     select oid from pg_class where oid = %s and relispartition
@@ -138,6 +147,11 @@ from pg_publication_tables t where pubname = %s
 
 _LISTED = """
 select 1 from pg_publication_rel join pg_publication p on p.oid = prpubid where prrelid = %s and pubname = %s
+"""
+
+_LISTED_NAMES = """
+select nspname, relname from pg_publication_rel join pg_publication p on p.oid = prpubid
+join pg_class c on c.oid = prrelid join pg_namespace n on n.oid = relnamespace where pubname = %s
 """
 
 # Removing a table from a publication, or filtering its changes, always changes one of these ids.
@@ -601,7 +615,8 @@ class Database:
         listed = ", ".join(table.sql for table in tables)
         if exists:
             return f"alter publication {quoted(publication)} set table {listed}"
-        return f"create publication {quoted(publication)} for table {listed} with ({self._options()})"
+        content = f" for table {listed}" if tables else ""
+        return f"create publication {quoted(publication)}{content} with ({self._options()})"
 
     def publication_options_sql(self, publication: str) -> str:
         """The statement that makes a publication publish all changes of its tables."""
@@ -613,11 +628,26 @@ class Database:
         return f"publish_via_partition_root = true{generated}"
 
     def publish(self, publication: str, tables: Sequence[SourceTable], *, exists: bool) -> None:
-        self.ask(self.publication_sql(publication, tables, exists=exists))
+        self._ask_unless_locked(self.publication_sql(publication, tables, exists=exists))
+
+    def publish_table(self, publication: str, table: SourceTable, *, is_listed: bool) -> None:
+        self._ask_unless_locked(addition_sql(publication, table, is_listed=is_listed))
 
     def unpublish_table(self, publication: str, table: str) -> None:
         name = ".".join(map(quoted, parts_of(table)))
-        self.ask(f"alter publication {quoted(publication)} drop table only {name}")
+        self._ask_unless_locked(f"alter publication {quoted(publication)} drop table only {name}")
+
+    def _ask_unless_locked(self, statements: str) -> None:
+        """Runs statements in one transaction. Raises LockNotAvailable instead of waiting for a table.
+
+        CREATE INDEX CONCURRENTLY holds its table's lock while it waits for older transactions. If one of them
+        waits for that lock, PostgreSQL finds a deadlock, and may abort the application's statement.
+        """
+        self.ask(f"set local lock_timeout = '10ms'; {statements}")
+
+    def listed_tables(self, publication: str) -> set[str]:
+        """Returns the tables that the publication names themselves, and not by their schema or parent."""
+        return {name_of(*row) for row in self.ask(_LISTED_NAMES, publication)}
 
     def membership(self, publication: str, oid: int) -> str:
         """Returns a fingerprint that changes whenever the way in which the table is published changes."""
@@ -632,6 +662,12 @@ class Database:
         """Returns the OIDs of the tables and partitions that are empty on disk, and still have the data
         file that `files` gives for them."""
         return {oid for (oid,) in self.ask(_EMPTY, list(files), list(files.values()))} if files else set()
+
+    def may_omit_large_values(self, tables: Sequence[SourceTable]) -> list[SourceTable]:
+        """Returns the tables that store values out of line, which their replica identity does not hold."""
+        leaves = [oid for table in tables for oid in table.leaves]
+        found = {oid for (oid,) in self.ask(_WITH_LARGE_VALUES, leaves)} if leaves else set()
+        return [table for table in tables if not found.isdisjoint(table.leaves)]
 
     def oldest_running_txid(self) -> int:
         """The id of the oldest running transaction, or the next id."""
@@ -682,6 +718,11 @@ class Database:
 
     def create_slot(self, name: str, *, for_snapshot: bool = False) -> tuple[int, str]:
         """Creates a slot and returns its start LSN and snapshot name. Waits for all writing transactions."""
+        if self.version >= 14:
+            # Otherwise the server goes on waiting, and keeps the slot, after the runner was killed. Only an
+            # SQL statement starts these checks, and a server on Windows refuses them.
+            with suppress(InvalidParameterValue):
+                self.ask("set client_connection_check_interval = '2s'; select")
         kind = "TEMPORARY LOGICAL pgoutput EXPORT" if for_snapshot else "LOGICAL pgoutput NOEXPORT"
         row = self.ask(f"CREATE_REPLICATION_SLOT {quoted(name)} {kind}_SNAPSHOT")[0]
         return lsn_of(row[1]), row[2]
@@ -718,6 +759,13 @@ class Database:
                 rows += cursor.mogrify(" where ctid = any(%s::tid[])", [ctids]).decode()
             statement = f"copy ({rows}) to stdout (encoding '{self.encoding}')"
             cursor.copy_expert(statement, SimpleNamespace(write=write))
+
+
+def addition_sql(publication: str, table: SourceTable, *, is_listed: bool) -> str:
+    """Returns the SQL that publishes all of a table, and locks no other. A listed table loses its filter."""
+    alter = f"alter publication {quoted(publication)}"
+    drop = f"{alter} drop table {table.sql}; " if is_listed else ""
+    return f"{drop}{alter} add table {table.sql}"
 
 
 def decode_text(raw: bytes, codec: str) -> str:

@@ -11,6 +11,7 @@ from collections.abc import Mapping
 from enum import StrEnum
 from typing import Final
 
+from rivven_connect.postgres.database import SourceTable
 from rivven_connect.postgres.topic_states import TopicState
 
 _KEEP: Final = "cleanup.policy=compact, or retention.ms=-1 and retention.bytes=-1"
@@ -36,6 +37,7 @@ class Flaw(StrEnum):
     LATE = "late"
     KEYLESS = "keyless"
     DETECTION = "detection"
+    PLACEHOLDER = "placeholder"
 
 
 _LINES: Final[dict[str, str]] = {
@@ -53,6 +55,8 @@ _LINES: Final[dict[str, str]] = {
     "order; " + NEW_TOPIC,
     Flaw.DETECTION: "the broker now masks other personal data that it detects in {topic}, so a row of "
     "{table} with such data in its key stays under its old key; if the table has such keys, " + NEW_TOPIC,
+    Flaw.PLACEHOLDER: "records in {topic} lack large values of {table} that an update did not change, so a "
+    "replay may lack them; {detail}, and " + NEW_LABEL,
     Flaw.EMPTIED: "{topic} was replaced, and lacks the older rows of {table}; with `snapshot: never`, "
     + NEW_LABEL,
     Flaw.LATE: "the topic of {table} may lack the changes from before the source found or published the "
@@ -91,6 +95,25 @@ def doubt_of_future_topic(table: str, topic: str) -> str:
         f"{topic} will get the broker's retention, and by default expires after a week: a replay then lacks "
         f"rows of {table}; create the topic with {_KEEP}"
     )
+
+
+def doubt_of_large_values(table: SourceTable, topic: str) -> str:
+    return (
+        f"{topic} is compacted, so a replay lacks each large value of {table.name} that an update did not "
+        f"change; {full_identity_advice(table)}, and {NEW_LABEL.format(table=table.name)}"
+    )
+
+
+def full_identity_advice(table: SourceTable) -> str:
+    """Says how to make PostgreSQL send a table's unchanged large values."""
+    advice = f"run ALTER TABLE {table.sql.removeprefix('only ')} REPLICA IDENTITY FULL"
+    if table.partitioned:
+        advice += ", also for each partition"
+    if table.key and not table.constraint[0]:  # The key is the index that FULL would replace.
+        advice = f"make its key a primary key, then {advice}"
+    if table.left_out:
+        advice += " (PostgreSQL 18 then refuses UPDATE if a generated column is virtual or not published)"
+    return advice
 
 
 def doubts_of_records(

@@ -130,6 +130,13 @@ class Envelope:
         """
         return row is None or all(row[field.column_index] is not None for field in self._keys)
 
+    def has_placeholder(self, before: Row | None, after: Row | None) -> bool:
+        """Whether the record of this change lacks an unchanged large value."""
+        if after is None or UNCHANGED not in after:
+            return False
+        unsent = (field.column_index for field in self._new if after[field.column_index] is UNCHANGED)
+        return any(before is None or not isinstance(before[index], str) for index in unsent)
+
     def key_if_any(self, row: Row | None) -> bytes | None:
         try:
             return self._key(row)

@@ -14,13 +14,20 @@ from contextlib import suppress
 from typing import Any, NamedTuple
 
 from msgspec.structs import replace
-from psycopg2.errors import InsufficientPrivilege
+from psycopg2.errors import InsufficientPrivilege, LockNotAvailable
 
 from rivven.telemetry.logs import get_logger
 from rivven_connect.masking import Masking, pointer_to
 from rivven_connect.postgres.checks import Findings, check_database
 from rivven_connect.postgres.database import START_OVER, Database, Harmful, SourceTable, UserTypes
-from rivven_connect.postgres.doubts import NEW_LABEL, Flaw, doubts_of_records, doubts_of_settings
+from rivven_connect.postgres.doubts import (
+    NEW_LABEL,
+    Flaw,
+    doubt_of_large_values,
+    doubts_of_records,
+    doubts_of_settings,
+    full_identity_advice,
+)
 from rivven_connect.postgres.envelope import Envelope
 from rivven_connect.postgres.fingerprint import Change, Fingerprint, columns_digest, digest, key_digest
 from rivven_connect.postgres.names import matches, parts_of
@@ -108,7 +115,7 @@ class FollowedTables:
         if self._settings.publication is not None or publication is None or not publication.owned:
             return
         for name in (catalog.published_tables(self._publication) or {}).keys() - but:
-            with suppress(SourceStopped):
+            with suppress(SourceStopped, LockNotAvailable):  # The next reading tries again.
                 try:
                     catalog.table(name)
                 except Harmful:
@@ -126,8 +133,33 @@ class FollowedTables:
                     if followed.membership == reading.memberships.get(name):
                         followed.membership = catalog.membership(self._publication, followed.oid)
         if found.sets_tables:
-            catalog.publish(self._publication, found.to_publish, exists=found.has_publication)
+            self._publish_tables(found)
         return self.read_catalog() if found.sets_options or found.sets_tables else reading
+
+    def _publish_tables(self, found: Findings) -> None:
+        """Adds and removes tables one by one, so that no other table is locked. Raises TableStopped."""
+        catalog, publication = self._catalog, self._publication
+        if not found.has_publication:
+            is_own = self._settings.publication is None  # A named one is never altered, so it starts whole.
+            catalog.publish(publication, [] if is_own else found.to_publish, exists=False)
+        published = catalog.published_tables(publication, truncates=False) or {}
+        listed, selected = catalog.listed_tables(publication), found.topics.keys() | found.stopped.keys()
+        if published.keys() - listed - selected:  # Somebody has added a schema, which only this removes.
+            catalog.publish(publication, found.to_publish, exists=True)
+            return
+        for name in listed - selected:
+            with suppress(LockNotAvailable):  # Its changes are passed over until a later run succeeds.
+                catalog.unpublish_table(publication, name)
+        for table in found.tables:
+            if published.get(table.name):
+                continue
+            try:
+                catalog.publish_table(publication, table, is_listed=table.name in listed)
+            except LockNotAvailable:
+                if len(found.tables) == 1:
+                    raise  # No other table waits, so the whole source tries again.
+                reason = f"a migration or VACUUM has locked {table.name}; the source publishes it afterwards"
+                raise TableStopped(table.name, reason) from None
 
     def forget_unselected(self, found: Findings) -> None:
         """Forgets the stored state of tables that are no longer selected, or whose topic has changed."""
@@ -291,8 +323,9 @@ class FollowedTables:
     def doubts(self, reading: CatalogReading) -> dict[str, list[str]]:
         """Returns, by table, why the readers of its topic may not get the table."""
         doubts = {}
+        large = large_value_doubts(self._catalog, reading.found, reading.topics, self._position)
         for name, topic in reading.topics.items():
-            lines = doubts_of_settings(name, topic)
+            lines = large.get(name, []) + doubts_of_settings(name, topic)
             if (followed := self._position.tables.get(name)) and followed.complete and not followed.stale:
                 lines = doubts_of_records(name, topic, followed.snapshot_offsets, followed.flaws) + lines
             if lines:
@@ -340,6 +373,9 @@ class FollowedTables:
 
     def mark_late(self, name: str) -> None:
         self._position.tables[name].flaws[Flaw.LATE] = ""
+
+    def mark_placeholder(self, table: SourceTable) -> None:
+        self._position.tables[table.name].flaws[Flaw.PLACEHOLDER] = full_identity_advice(table)
 
     def mark_stale(self, name: str, reason: str) -> None:
         followed = self._position.tables[name]
@@ -472,6 +508,20 @@ class FollowedTables:
         settings, types = self._settings, self._types(columns)
         prefix = settings.topic_prefix or self._name
         return Envelope(prefix, settings.database, *parts_of(name), columns, types, masking)
+
+
+def large_value_doubts(
+    catalog: Database, found: Findings, topics: Mapping[str, TopicState], position: SourcePosition
+) -> dict[str, list[str]]:
+    """Returns, by table, the doubt that compaction can take its large values. `topics` is by table too.
+
+    It warns before the first loss, and of losses under a version that stored no `Flaw.PLACEHOLDER`.
+    """
+    compacted = {name for name, topic in topics.items() if topic.is_compacted}
+    flawed = {name for name, followed in position.tables.items() if Flaw.PLACEHOLDER in followed.flaws}
+    unwarned = compacted - flawed
+    tables = catalog.may_omit_large_values([table for table in found.tables if table.name in unwarned])
+    return {table.name: [doubt_of_large_values(table, topics[table.name].name)] for table in tables}
 
 
 def _key_at_change(

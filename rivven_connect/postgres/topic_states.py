@@ -57,6 +57,7 @@ class TopicState(NamedTuple):
     expiry: str | None
     """The setting by which records expire, such as `retention.ms=604800000`. Empty if they stay."""
     masks: TopicMasks
+    is_compacted: bool = False
 
     @property
     def is_unused(self) -> bool:
@@ -88,7 +89,7 @@ class TopicStates:
         described = {name: connection.result(futures[name], name) for name in topics}
         starts = self._offsets(described, OffsetSpec.earliest())
         ends = self._offsets(described, OffsetSpec.latest())
-        expiries = self._expiries(topics)
+        settings = self._settings(topics)
         masks = self.recent_masks(topics)
         return {
             name: TopicState(
@@ -97,8 +98,9 @@ class TopicStates:
                 len(each.partitions),
                 starts[name],
                 ends[name],
-                expiries.get(name),
+                _expiry_of(settings[name]) if name in settings else None,
                 masks[name],
+                "compact" in settings.get(name, {}).get("cleanup.policy", ""),
             )
             for name, each in described.items()
         }
@@ -117,7 +119,7 @@ class TopicStates:
                 offsets[part.topic][part.partition] = self._connection.result(future, part.topic).offset
         return offsets
 
-    def _expiries(self, topics: Collection[str]) -> dict[str, str]:
+    def _settings(self, topics: Collection[str]) -> dict[str, dict[str, str]]:
         paused, now = self._settings_paused_until, monotonic()
         due = [topic for topic in topics if now >= paused.get(topic, now)]
         if not due:
@@ -132,7 +134,7 @@ class TopicStates:
                     raise
                 paused[each.name] = now + _AFTER_DENIAL_S
             else:
-                found[each.name] = _expiry_of({key: entry.value for key, entry in entries.items()})
+                found[each.name] = {key: entry.value for key, entry in entries.items()}
         return found
 
     def recent_masks(self, topics: Collection[str]) -> dict[str, TopicMasks]:

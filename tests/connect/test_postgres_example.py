@@ -25,7 +25,6 @@ def test_postgres_example_masks_values_before_they_leave_the_runner(tmp_path):
     with Postgres(tls=True) as pg, PlainLoginBroker(tmp_path / "broker") as broker:
         pg.execute("create database shop")
         pg.execute((EXAMPLE / "shop.sql").read_text(), database="shop")
-        pg.execute("alter table customers replica identity full", database="shop")
         config = sources["orders"]["config"]
         config |= {"port": pg.port, "tls": {"ca_path": str(pg.pki.ca)}}
         for name, mask in (

@@ -1,5 +1,7 @@
 """Tables that are unfit or new, beside others that go on, on a real PostgreSQL and a real broker."""
 
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import ExitStack, closing, contextmanager
 from types import SimpleNamespace
 
 import pytest
@@ -349,3 +351,101 @@ def test_generated_column_that_is_gone_reveals_no_masked_field_of_a_document(pos
     shop.sql(migration)
     with shop.streaming("*", transforms=transforms):
         assert "private" not in str(shop.read(1, "people"))
+
+
+def published(shop):
+    return {name for (name,) in shop.sql("select tablename from pg_publication_tables")}
+
+
+@contextmanager
+def locked(shop, table):
+    """As by VACUUM, but until the block ends."""
+    with closing(shop.postgres.connect(shop.name)) as connection:
+        connection.cursor().execute(f"begin; lock {table} in share update exclusive mode")
+        yield
+
+
+@contextmanager
+def index_being_built(shop, table):
+    """CREATE INDEX CONCURRENTLY reads the table's rows until the block ends, and must then succeed."""
+    shop.sql(
+        "create function gated(n int) returns int immutable language plpgsql as 'begin "
+        "while exists (select from pg_locks where locktype = ''advisory'' and objid = 7) loop "
+        "perform pg_sleep(0.05); end loop; return n; end'"
+    )
+    with ThreadPoolExecutor(1) as pool, closing(shop.postgres.connect(shop.name)) as gate:
+        gate.cursor().execute("select pg_advisory_lock(7)")
+        building = pool.submit(shop.sql, f"create index concurrently on {table} (gated(id))")
+        until(lambda: shop.sql("select 1 from pg_stat_activity where wait_event = 'PgSleep'"))
+        yield
+    building.result()
+
+
+@pytest.mark.parametrize("server", ["postgres", "postgres_18"])
+def test_new_table_is_published_while_an_index_of_another_is_built(request, broker, server):
+    shop = Shop(request.getfixturevalue(server), broker)
+    with shop.streaming("*"):
+        orders_go_on(shop)
+        with index_being_built(shop, "orders"):
+            shop.sql(NOTES)
+            wait(shop, lambda: published(shop) == {"orders", "notes"})
+        shop.agrees("notes")
+        orders_go_on(shop)
+    assert "r" not in {value["op"] for _, value in shop.read(1)}
+
+
+@pytest.mark.parametrize("is_first_run", [False, True])
+def test_new_table_whose_index_is_being_built_waits_alone(shop, is_first_run):
+    if not is_first_run:
+        shop.stream("*")
+    shop.sql(NOTES)
+    with ExitStack() as migration:
+        migration.enter_context(index_being_built(shop, "notes"))
+        with shop.streaming("*"):
+            is_stopped(shop, "locked")
+            orders_go_on(shop)
+            shop.sql("insert into notes values (3, 'c')")
+            migration.close()
+            is_repaired(shop)
+
+
+def test_source_whose_only_table_is_locked_tries_again(shop):
+    with ExitStack() as vacuum:
+        vacuum.enter_context(locked(shop, "orders"))
+        with shop.running():
+            wait(shop, lambda: shop.status.state == "retrying")
+            vacuum.close()
+            wait(shop, lambda: shop.status.state == "streaming")
+            orders_go_on(shop)
+
+
+def test_locked_table_leaves_the_publication_later_and_holds_up_no_other(shop):
+    shop.sql(NOTES)
+    shop.stream("*")
+    with ExitStack() as vacuum:
+        vacuum.enter_context(locked(shop, "notes"))
+        with shop.running("orders"):
+            orders_go_on(shop)
+            assert published(shop) == {"orders", "notes"}
+            vacuum.close()
+            wait(shop, lambda: published(shop) == {"orders"})
+
+
+@pytest.mark.parametrize("content", ["tables in schema public", "table orders where (id > 5), notes"])
+def test_own_publication_with_a_schema_or_a_filter_is_made_equal_to_the_tables(shop, content):
+    shop.sql(f"{NOTES}; create publication {shop.slot} for {content}")
+    with shop.streaming("orders"):
+        orders_go_on(shop)
+    assert published(shop) == {"orders"}
+
+
+def test_statement_for_the_owner_of_a_new_table_locks_no_other(shop):
+    shop.sql(f"create user {shop.name} replication password %s", PASSWORD)
+    shop.sql(f"{NOTES}; grant select on orders, notes to {shop.name}")
+    shop.follow_advice("may not publish", "orders", user=shop.name)
+    shop.stream("orders", user=shop.name)
+    statement = shop.refusal("orders", "notes", user=shop.name).partition(" run: ")[2]
+    with locked(shop, "orders"):
+        shop.sql(f"set lock_timeout = '1s'; {statement}")
+    with shop.streaming("orders", "notes", user=shop.name):
+        shop.agrees("notes")

@@ -1,7 +1,12 @@
 """A replay of a source's topic gives the table, or the source says why not: with changed forms, masks and
 topics, on a real PostgreSQL and a real broker."""
 
-from contextlib import contextmanager
+import os
+import re
+import secrets
+import signal
+from contextlib import closing, contextmanager
+from types import SimpleNamespace
 
 import pytest
 from confluent_kafka import TopicPartition
@@ -14,10 +19,13 @@ from rivven_connect.config import SourceEntry, section
 from rivven_connect.postgres import capture, stopped_tables
 from rivven_connect.postgres.dry_run import check_source
 from rivven_connect.postgres.topic_states import TopicMasks, TopicStates
+from tests.architecture.source import ROOT
 from tests.conformance.client import Client
 from tests.connect.postgres import Postgres
 from tests.connect.shop import Shop, line_of
+from tests.dev.runbook import blocks
 from tests.features.transforms.runners import CommittedReader, Runner
+from tests.shipped.command import RIVVEN, execute
 from tests.shipped.connection import Account
 from tests.shipped.earlier import EIGHTH_RELEASE, SEVENTH_RELEASE, program_of
 from tests.shipped.plain_logins import PlainLoginBroker
@@ -490,3 +498,121 @@ def test_position_of_0_7_0_opens_with_snapshots_only_of_changed_tables(shop, tmp
         shop.agrees("masked", rows=[{"mail": "****"}])
         assert settled(shop) == "rr"
     assert "snapshot" not in run_release("after")
+
+
+LACKED = "lack large values"
+
+
+def compact(shop):
+    create_topic(shop.connection(), shop.topic, 1, {"cleanup.policy": "compact"}, validate_only=False)
+
+
+def store_large_note(shop):
+    shop.sql("alter table orders add state text")
+    shop.sql("update orders set note = %s where id = 1", secrets.token_hex(5000))
+
+
+def advised_statement(line):
+    return re.search(r"ALTER TABLE \S+ REPLICA IDENTITY FULL", line)[0]
+
+
+@pytest.mark.parametrize("change", ["state = 'paid'", "id = 7"])
+def test_record_without_an_unchanged_large_value_is_reported_until_the_remedy(shop, admin, change):
+    store_large_note(shop)
+    with shop.streaming():
+        settled(shop)
+        assert not doubts(shop)  # The topic keeps every record, and each is whole.
+        shop.sql(f"update orders set {change} where id = 1")
+        has_doubt(shop, LACKED)
+        settled(shop, 200)
+    assert "__debezium_unavailable_value" in str(shop.read(200))
+    shop.sql(advised_statement(warnings(shop, admin)))
+    assert LACKED in warnings(shop, admin)
+    with shop.streaming(resnapshot={"orders": "whole"}):
+        shop.sql("update orders set state = 'sent'")
+        shop.agrees()
+        settled(shop, 300)
+        has_no_doubt(shop)
+    assert not warnings(shop, admin)
+
+
+def test_compacted_topic_of_large_values_warns_in_check_log_and_status_before_a_loss(shop, admin, tmp_path):
+    compact(shop)
+    store_large_note(shop)
+    runner = runner_of(shop, tmp_path)
+
+    def printed(*words):
+        done = execute([RIVVEN, *words, "--command-config", runner.login])
+        assert done.returncode == 0, done.stderr
+        return done.stdout
+
+    statement = advised_statement(printed("connect", "--config", runner.config, "--check"))
+    with runner:
+        runner.says("REPLICA IDENTITY FULL")
+        runner.until(lambda: "REPLICA IDENTITY FULL" in printed("source", "list"))
+        assert "is compacted" in runner.logged() and "`resnapshot`" in printed("source", "list")
+        shop.sql(statement)
+        runner.until(lambda: "REPLICA IDENTITY" not in printed("source", "list"))
+        shop.sql("update orders set state = 'paid'")
+        shop.source = SimpleNamespace(done=lambda: False)
+        shop.agrees()
+    assert not warnings(shop, admin)
+
+
+@pytest.mark.parametrize("table", ["as in the guide", "small values", "compressed values"])
+def test_compacted_topic_whose_records_are_whole_gets_no_warning(shop, admin, table):
+    compact(shop)
+    if table == "as in the guide":
+        store_large_note(shop)
+        shop.sql(blocks(ROOT / "docs/use/postgres.md", "Run a source")[0][1])
+    else:
+        shop.sql("alter table orders add state text")
+        shop.sql("update orders set note = repeat('a', %s)", 10 if table == "small values" else 10_000)
+    with shop.streaming():
+        shop.sql("update orders set state = 'paid'")
+        shop.agrees()
+        settled(shop)
+        assert not doubts(shop) and not warnings(shop, admin)
+
+
+def test_large_values_of_a_partition_need_the_identity_of_that_partition(shop, admin):
+    shop.sql(
+        "drop table orders; create table orders (id int primary key, note text) partition by range (id);"
+        f"create table rest partition of orders default; {ROWS}; alter table orders replica identity full"
+    )
+    compact(shop)
+    store_large_note(shop)
+    assert "also for each partition" in warnings(shop, admin)
+    shop.sql("alter table rest replica identity full")
+    with shop.streaming():
+        shop.sql("update orders set state = 'paid'")
+        shop.agrees()
+        settled(shop)
+        assert not doubts(shop) and not warnings(shop, admin)
+
+
+def test_remedy_for_large_values_keeps_a_key_that_is_only_a_replica_identity(shop, admin):
+    shop.sql(
+        "alter table orders drop constraint orders_pkey; create unique index by_id on orders (id);"
+        "alter table orders replica identity using index by_id"
+    )
+    compact(shop)
+    store_large_note(shop)
+    assert "primary key" in warnings(shop, admin)
+
+
+def test_killed_runner_leaves_no_slot_of_a_snapshot_that_waits(shop, tmp_path):
+    shop.stream()
+    shop.sql(NOTES)
+    config = shop.postgres.source_config(shop.name, ["orders", "notes"])
+    runner = Runner(
+        shop.broker, tmp_path, sources={shop.name: {"connector": "postgres-cdc", "config": config}}
+    )
+    temporary = "select 1 from pg_replication_slots where temporary and database = %s"
+    with closing(shop.postgres.connect(shop.name)) as application:
+        application.cursor().execute("begin; insert into orders values (3, 'open')")
+        with runner:
+            runner.says("before it can take a snapshot")
+            assert shop.sql(temporary, shop.name)
+            os.kill(runner.children(shop.name)[-1], signal.SIGKILL)
+        until(lambda: not shop.sql(temporary, shop.name), 60)
