@@ -253,7 +253,7 @@ class BridgeFollower:
         is_promoting = bridge.state in ("promoting", "closing")
         try:
             # This comes first, or a failing source would make the coordinators here seem silent.
-            await assessor.complete_view(bridge, view, self._known, fresh=is_promoting)
+            await assessor.complete_view(bridge, view, self._known, self._reports, fresh=is_promoting)
             if not bridge.fetches:  # Otherwise the round has read them.
                 await view.survey.read_settings()
         except RivvenError as error:

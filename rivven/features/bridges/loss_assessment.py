@@ -25,6 +25,12 @@ from rivven.cluster.metadata.mirrors.bridges import WHOLE_TOPIC, Bridge
 from rivven.cluster.metadata.service import MetadataService
 from rivven.config.timestamps import format_timestamp
 from rivven.errors import InvalidRequest
+from rivven.features.bridges.expired_records import (
+    consumer_positions,
+    expired_offsets,
+    list_expired,
+    queue_positions,
+)
 from rivven.features.bridges.hidden_names import (
     find_hidden,
     is_still_selected,
@@ -56,6 +62,7 @@ from rivven.features.bridges.node_calls import (
     LocalGroup,
     SourceKnowledge,
 )
+from rivven.features.bridges.promotion import abbreviate_list
 from rivven.features.bridges.registry_differences import list_registry_differences
 from rivven.features.bridges.schema_samples import registry_of, source_name
 from rivven.features.bridges.serving.hidden_names import Selection
@@ -85,6 +92,8 @@ class SourceView:
     hidden: Collection[Loss] | None = None
     """What the login may not see. None until the source has been asked."""
     registry: Collection[Loss] = ()
+    expired: Collection[Loss] = ()
+    """What the mirrors have expired while the source still serves it."""
     failure: str = ""
     """The reason why the look is not complete, or ""."""
 
@@ -123,11 +132,16 @@ class LossAssessor:
         self._nodes.known = {name: each for name, each in self._nodes.known.items() if each.bridge_id in ids}
 
     async def complete_view(
-        self, bridge: Bridge, view: SourceView, known: SourceKnowledge | None, *, fresh: bool
+        self,
+        bridge: Bridge,
+        view: SourceView,
+        known: SourceKnowledge | None,
+        reports: Reports,
+        *,
+        fresh: bool,
     ) -> None:
-        """Adds what the selected groups have here, what the login may not see, and how the registries differ.
-
-        Raises RivvenError.
+        """Adds what the selected groups have here, what the login may not see, how the registries differ, and
+        what has expired only here. Raises RivvenError.
         """
         names = view.groups.selected | _known_groups(bridge, known)
         if bridge.groups:
@@ -140,6 +154,21 @@ class LossAssessor:
             self._probes[bridge.bridge_id] = last
         view.hidden = last.hidden
         view.registry = await self._compare_registries(bridge, view.survey)
+        await self._compare_starts(bridge, view, reports)
+
+    async def _compare_starts(self, bridge: Bridge, view: SourceView, reports: Reports) -> None:
+        """The source is asked after the mirrors, so that what both have deleted in between is no loss."""
+        survey = view.survey
+        followed = survey.followed_topics(self._metadata.image)
+        trimmed = {at for at, (_, report) in reports.items() if report.start and at[0] in followed}
+        starts = await survey.start_offsets({name for name, _ in trimmed})
+        # A partition without an end at the source is on the list already.
+        if silent := [f"{name}-{index}" for name, index in (trimmed & view.ends.keys()).difference(starts)]:
+            view.failure = f"the source does not tell the log start of {abbreviate_list(silent)}"
+        expired = expired_offsets(reports, starts)
+        positions = [*consumer_positions(view.groups, view.local_groups)]
+        positions += [each async for each in queue_positions(survey.source, view.queues, expired)]
+        view.expired = list(list_expired(bridge, self._metadata.image, expired, positions))
 
     def _unseen_names(self, bridge: Bridge, view: SourceView, known: SourceKnowledge | None) -> Selection:
         """Returns the patterns, and the selected names that the source does not list. Those are either
@@ -187,6 +216,7 @@ class LossAssessor:
             *list_topic_losses(bridge, survey.topics, image, self._metadata.topic_defaults, findings.topics),
             *hidden,
             *view.registry,
+            *view.expired,
             *(Loss(Cause.TOPICS_NOT_COPIED, name) for name in survey.all_topics - survey.topics.keys()),
             *list_group_losses(view.groups, view.local_groups, mirrors),
             *(_refused_group(name, text) for name, text in findings.groups.items()),
@@ -311,7 +341,10 @@ def _last_ends(known: SourceKnowledge | None) -> dict[PartitionByName, int]:
 
 def _needs_full_answer(loss: Loss) -> bool:
     """Whether a look that got only the source's topics and end offsets would miss the entry."""
-    return loss.kind in ("group", "schema", "setting") or loss.cause in _HIDDEN_TOPICS
+    return loss.kind in ("group", "schema", "setting") or loss.cause in (
+        *_HIDDEN_TOPICS,
+        Cause.COMPACTED_EXPIRED,
+    )
 
 
 def _refused_group(name: str, problem: str) -> Loss:

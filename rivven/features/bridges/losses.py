@@ -38,6 +38,7 @@ class Cause(Enum):
     INCOMPLETE_PARTITIONS = auto()
     UNMEASURED_PARTITIONS = auto()
     ACCEPTED_GAPS = auto()
+    COMPACTED_EXPIRED = auto()
     OPEN_TRANSACTIONS = auto()
 
     # Topics, with their schemas and settings.
@@ -67,6 +68,7 @@ class Cause(Enum):
     GROUPS_PENDING = auto()
     GROUPS_REFUSED = auto()
     GROUPS_TRUNCATED = auto()
+    GROUPS_EXPIRED = auto()
     GROUPS_PARTLY_COPIED = auto()
     GROUPS_NOT_COPIED = auto()
     GROUPS_ACTIVE_AT_SOURCE = auto()
@@ -230,6 +232,11 @@ _OF_RECORDS: Final = {
     Cause.INCOMPLETE_PARTITIONS: "not copied to the end",
     Cause.UNMEASURED_PARTITIONS: "partitions that may lack records",
     Cause.ACCEPTED_GAPS: "accepted gaps",
+    Cause.COMPACTED_EXPIRED: (
+        "compacted partitions whose oldest records have expired here while the source still serves them,"
+        " so that keys may be missing"
+        " (to keep them, raise the retention at the source, then delete the mirror to copy it anew)"
+    ),
     Cause.OPEN_TRANSACTIONS: "open transactions, which are aborted here even if the source commits them",
 }
 
@@ -292,6 +299,10 @@ _OF_GROUPS: Final = {
     Cause.GROUPS_PENDING: "groups that may skip records until the bridge has copied their newest offsets",
     Cause.GROUPS_REFUSED: "groups that do not follow the source",
     Cause.GROUPS_TRUNCATED: "groups whose offsets may name other records here, as the source was truncated",
+    Cause.GROUPS_EXPIRED: (
+        "groups that skip records which have expired here while the source still serves them"
+        " (let them catch up at the source first)"
+    ),
     Cause.GROUPS_PARTLY_COPIED: f"{_LEFT_BEHIND}, offsets of groups in topics that are not copied",
     Cause.GROUPS_NOT_COPIED: f"{_LEFT_BEHIND}, groups",
     Cause.GROUPS_ACTIVE_AT_SOURCE: "groups with members at the source, whose further commits are not copied",

@@ -1,6 +1,6 @@
 """Measures how far a bridge's mirrors are behind, and which records they lack. No I/O.
 
-A lag of 0 is a promise that nothing is missing. So it is unknown wherever copying does not go on.
+A lag of 0 is a promise that everything was copied. So it is unknown wherever copying does not go on.
 """
 
 from __future__ import annotations

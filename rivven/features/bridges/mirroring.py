@@ -59,6 +59,8 @@ class MirrorReport(Struct, frozen=True):
     """The source's producer ids whose open transactions a promotion has aborted."""
     open_producers: list[int] = []
     """The source's producer ids whose transactions are still open."""
+    start: int = 0
+    """The mirror's log start offset. A leader of 0.9.1 or earlier does not tell it."""
 
 
 class Mirroring:
@@ -107,6 +109,7 @@ class Mirroring:
                 copy.compared or copy.awaits_source,
                 copy.aborted,
                 copy.open_producers,
+                partition.log_start_offset,
             )
             for partition, copy in self._copies.items()
             if partition.leads and partition.online and copy.mirror is not None

@@ -291,7 +291,7 @@ class BridgeService:
                 problem = error.message
             reports, findings = await self._parts.nodes.gather(bridge)
             if view is not None:
-                await self._read_details(bridge, source, view, findings, forced=forced)
+                await self._read_details(bridge, source, view, findings, reports, forced=forced)
                 return _Inspection(reports, findings, assessor.learn(bridge, view, findings), "", view.queues)
         answers = not (ask_source or findings.problem or findings.known is None)
         last = await assessor.recall(bridge, findings.known, reports, answers=answers)
@@ -303,6 +303,7 @@ class BridgeService:
         source: SourceCluster,
         view: SourceView,
         findings: BridgeFindings,
+        reports: Reports,
         *,
         forced: bool,
     ) -> None:
@@ -318,7 +319,7 @@ class BridgeService:
                 view.queues = await self._parts.queues.plan(bridge, source, topics, forced=forced)
                 await survey.read_settings()
                 view.groups = await survey.groups(survey.followed_topics(self._metadata.image))
-                await self._parts.losses.complete_view(bridge, view, findings.known, fresh=True)
+                await self._parts.losses.complete_view(bridge, view, findings.known, reports, fresh=True)
         except RivvenError as error:
             view.failure = error.message
 

@@ -41,6 +41,10 @@ class ShareProgress(Struct, frozen=True):
     def window(self) -> Window:
         return Window(self.end, runs=self.runs)
 
+    @property
+    def first_unfinished(self) -> int:
+        return min([self.window.start, *(job.offset for job in jobs_of(self.waiting))])
+
     def pages(self) -> list[bytes]:
         size = PAGE_JOBS * JOB_BYTES
         return [self.waiting[start : start + size] for start in range(0, len(self.waiting), size)]

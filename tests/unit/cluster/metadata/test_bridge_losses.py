@@ -16,9 +16,10 @@ from rivven.cluster.metadata.mirrors.bridges import (
     MoveBridge,
     StopMirror,
 )
+from rivven.features.bridges.expired_records import consumer_positions, list_expired
 from rivven.features.bridges.loss_assessment import LossAssessor, SourceView
 from rivven.features.bridges.loss_rules import list_group_losses, list_topic_losses
-from rivven.features.bridges.losses import Cause, format_note
+from rivven.features.bridges.losses import Cause, Loss, format_note
 from rivven.features.bridges.mirror_lag import (
     list_missing_records,
     measure_mirrors,
@@ -165,3 +166,45 @@ async def test_source_that_goes_away_during_a_look_leaves_its_last_known_ends(ma
     last = await assessor.recall(bridge, known["west"], {}, answers=False)
     assert last.ends == {("orders", 0): 15}
     assert [each.cause for each in last.losses if each.name == bridge.address] == [Cause.SOURCE_SILENT]
+
+
+def test_group_lacks_the_expired_offsets_from_its_lowest_position_at_the_source_or_in_its_copy(
+    machine, mirrored
+):
+    at = {"below-both": 1, "old-copy": 9, "tried-here": 9, "level": 8}
+    groups = SourceGroups({name: {("orders", 0): (offset, "")} for name, offset in at.items()})
+    local = {
+        "old-copy": LocalGroup(False, [("orders", 0, 6, True)]),
+        "tried-here": LocalGroup(False, [("orders", 0, 6, False)]),
+    }
+    bridge, positions = machine.image.of(Bridges).by_name["west"], [*consumer_positions(groups, local)]
+    losses = list_expired(bridge, machine.image, {("orders", 0): range(4, 8)}, positions)
+    assert {each.name: each.detail for each in losses} == {
+        "below-both": "offsets 4 to 7 of orders-0",
+        "old-copy": "offsets 6 to 7 of orders-0",
+    }
+
+
+async def test_source_that_does_not_tell_a_log_start_leaves_the_expired_records_listed(machine, mirrored):
+    async def no_offsets(_names):
+        return {}
+
+    image = machine.image
+    bridge = replace(image.of(Bridges).by_name["west"], groups=())
+    metadata = SimpleNamespace(image=image, topic_defaults=image.broker.topic_defaults({}))
+    survey = SimpleNamespace(
+        topics={"orders": ORDERS},
+        all_topics={"orders"},
+        followed_topics=lambda _: {"orders"},
+        start_offsets=no_offsets,
+        source=None,
+    )
+    known, ends = {}, {("orders", 0): 10}
+    assessor = LossAssessor(metadata, SimpleNamespace(known=known), SystemClock())
+    earlier = Loss(Cause.COMPACTED_EXPIRED, "orders-0", "offsets 0 to 2")
+    assessor.learn(bridge, SourceView(survey, ends, expired=[earlier]), BridgeFindings())
+
+    view, report = SourceView(survey, ends), MirrorReport(mirrored, 0, 10, 10, 0, "", False, True, start=3)
+    await assessor._compare_starts(bridge, view, {("orders", 0): (1, report)})
+    losses = assessor.learn(bridge, view, BridgeFindings(known=known["west"])).losses
+    assert earlier in losses and Cause.SOURCE_PARTLY_SILENT in {each.cause for each in losses}
