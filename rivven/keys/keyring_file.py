@@ -2,12 +2,15 @@
 
 from __future__ import annotations
 
+import logging
 from pathlib import Path
 
 from rivven.config.storage import EncryptionConfig
 from rivven.keys.key_file import PrivateOsFiles, disk_failures
 from rivven_keys.keyring_file import *  # noqa: F403
 from rivven_keys.keyring_file import KEYRING_NAME, KeyringFile
+
+_log = logging.getLogger("rivven.keys")
 
 
 def keyring_path(config: EncryptionConfig, key_directory: Path) -> Path:
@@ -23,10 +26,17 @@ def open_keyring(config: EncryptionConfig, *, read_only: bool = False) -> Keyrin
     return KeyringFile(PrivateOsFiles(), str(path), passphrase, read_only=read_only)
 
 
+def create_keyring(config: EncryptionConfig) -> None:
+    """Creates the keyring, and names it in the log, because no backup has it. Raises KeyProviderError."""
+    keyring = open_keyring(config)
+    keyring.create()
+    _log.info("keys: created the keyring %s; keep a copy elsewhere, because no backup has it", keyring.path)
+
+
 def create_keyring_if_missing(config: EncryptionConfig) -> None:
     """Creates the keyring that the broker is told to move to, unless it exists. Raises KeyProviderError."""
     keyring = open_keyring(config)
     with disk_failures(keyring.path):
         exists = PrivateOsFiles().exists(keyring.path)
     if not exists:
-        keyring.create()
+        create_keyring(config)

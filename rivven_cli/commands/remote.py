@@ -21,6 +21,7 @@ from rivven_cli.data_directory import (
     with_found_data_dir,
 )
 from rivven_cli.exits import CommandFailed, Exit
+from rivven_cli.keys.saved_keyrings import saved_keyrings_option
 from rivven_cli.moved_positions import describe_moved_positions
 from rivven_cli.output import dry_run_option, output_option, report_done, show_one, show_rows, warn
 from rivven_cli.progress import Progress
@@ -309,6 +310,7 @@ def _warn_of_defaults(changed: list[dict[str, Any]]) -> None:
     metavar="FILE",
     help="The keyring of another old node; repeatable.",
 )
+@saved_keyrings_option
 @click.option("--without", multiple=True, metavar="TOPIC", help="Leave a topic out; repeatable.")
 @click.option(
     "--force", is_flag=True, help="Continue even if the old cluster is still writing, and fence it."
@@ -344,6 +346,7 @@ def restore(
     path: Path,
     data_dir: Path | None,
     keyrings: tuple[Path, ...],
+    saved_keyrings: tuple[Path, ...],
     without: tuple[str, ...],
     force: bool,
     accept_shorter_defaults: bool,
@@ -357,6 +360,7 @@ def restore(
     """Fill an empty data directory from the backup in a bucket or folder, to recreate the cluster."""
     if rehearse and force:
         raise click.UsageError("--force cannot be used with --rehearse, which fences nothing.")
+    keyrings += saved_keyrings
     if disk_copy:
         if not rehearse or any((keyrings, without, accept_shorter_defaults, accept_missing_end, no_download)):
             raise click.UsageError("--disk-copy needs --rehearse, and takes no option about the backup.")
@@ -377,6 +381,7 @@ def restore(
             accept_missing_end=accept_missing_end,
             download=not no_download,
             on_progress=partial(progress.bar, "downloading"),
+            only_given_keyrings=bool(saved_keyrings),
         )
         found = restore.restore(config, options)
     _report_restore(found, config, output, has_left_out=bool(without))
@@ -407,6 +412,16 @@ def _warn_of_only_copy(topics: list[dict[str, Any]]) -> None:
         )
 
 
+def _warn_of_keyrings(found: dict[str, Any]) -> None:
+    if found["created_keyring"]:
+        warn(f"created the keyring {found['created_keyring']}")
+    for node, file in zip(found["new_keyrings"], found["new_keyring_files"], strict=True):
+        warn(f"no keyring of node {node} was given, so copy its new one once it has started: {file}")
+    if unsaved := found["needs_own_keyring"]:
+        named, files = ", ".join(unsaved[:TOPICS_NAMED]), ", ".join(found["unsaved_keyrings"]) or "it"
+        warn(f"only this node's own keyring opens {named}, and none of --keyring: save a copy of {files}")
+
+
 def _report_restore(found: dict[str, Any], config: Config, output: str, *, has_left_out: bool) -> None:
     dry_run, rehearse = not found["restored"], config.rehearsal
     _warn_of_missing_records(found)
@@ -415,11 +430,7 @@ def _report_restore(found: dict[str, Any], config: Config, output: str, *, has_l
     _warn_of_defaults(found["changed_defaults"])
     for problem in found["node_problems"]:
         warn(f"the real restore would refuse this node: {problem}")
-    for node in found["new_keyrings"]:
-        warn(f"no keyring of node {node} was given, so copy its new one once it has started")
-    if unsaved := found["needs_own_keyring"]:
-        named = ", ".join(unsaved[:TOPICS_NAMED])
-        warn(f"only this node's own keyring opens {named}, and none of --keyring: save a copy of it")
+    _warn_of_keyrings(found)
     _warn_of_excluded(found.get("excluded_topics"))
     until, others = _time(found["complete_ms"]), ", ".join(map(str, found["other_nodes"]))
     if found["left_out"]:

@@ -16,7 +16,7 @@ from rivven.config.storage import RemoteConfig
 from rivven.config.validation_messages import from_pydantic
 from rivven_cli.exits import CommandFailed, Exit
 from rivven_cli.setup.job import Backup
-from rivven_cli.setup.node_files import ETC, KEYRING
+from rivven_cli.setup.node_files import ETC, FURTHER_KEYRINGS, KEYRING
 from rivven_client.profile import read_text
 
 _HIDDEN_FROM_SERVICE = ("/home", "/root", "/run/user", "/tmp", "/var/tmp", "/dev")  # noqa: S108
@@ -140,4 +140,5 @@ def describe_what_to_keep(profiles: Path) -> str:
     return (
         f"The backup has no keys and no configuration. Keep copies of each node's {ETC} and {KEYRING}"
         f" elsewhere, apart from the backup, and a copy of {profiles.parent}."
+        f" With several processes, also keep {FURTHER_KEYRINGS}."
     )

@@ -8,6 +8,7 @@ from typing import Any
 import click
 from click.core import ParameterSource
 
+from rivven_cli.keys.saved_keyrings import saved_keyrings_option
 from rivven_cli.output import output_option
 
 _FILE = click.Path(path_type=Path, exists=True, dir_okay=False)
@@ -22,7 +23,7 @@ _NEW_NODES = ("hosts", "source", "racks", "provider_keys", *_ISSUING)
 _OPTIONS_OF_JOBS = {
     "add": ("out", "name", *_NEW_NODES, *_BACKUP),
     "replace": ("out", "name", *_NEW_NODES),
-    "restore": ("out", "name", "source", "keyrings", *_ISSUING, *_BACKUP),
+    "restore": ("out", "name", "source", "keyrings", "saved_keyrings", *_ISSUING, *_BACKUP),
     "renew": ("out", "name", *_ISSUING),
     "rotate_secret": ("out", "name"),
     "apply": (),
@@ -73,6 +74,7 @@ _OPTIONS_OF_JOBS = {
 @click.option(
     "--keyring", "keyrings", multiple=True, type=_FILE, metavar="FILE", help="A saved keyring; repeatable."
 )
+@saved_keyrings_option
 @click.option("--rack", "racks", multiple=True, metavar="NAME", help="The rack of each new node, in order.")
 @click.option(
     "--provider-key",

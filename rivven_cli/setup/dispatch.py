@@ -45,6 +45,7 @@ class Options:
     same_disk: bool
     source: str | None
     keyrings: tuple[Path, ...]
+    saved_keyrings: tuple[Path, ...]
     racks: tuple[str, ...]
     provider_keys: tuple[str, ...]
     pki: Path | None
@@ -124,7 +125,8 @@ def _plan_job(
         return replace_node(deployment, options.replace, _node_options(options, issuer, backup))
     if options.restore:
         issuer.require_pairs_for(1)
-        return restore_node(deployment, Source(str(options.source)), options.keyrings, issuer, backup), None
+        keyrings = options.keyrings + options.saved_keyrings
+        return restore_node(deployment, Source(str(options.source)), keyrings, issuer, backup), None
     if options.renew:
         return renew_certificates(deployment, issuer)
     if options.rotate_secret:

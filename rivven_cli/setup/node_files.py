@@ -36,6 +36,7 @@ USER = "rivven"
 """The service's user."""
 
 ETC, KEYRING = UNIT_CONFIG.parent, Path("/var/lib/rivven-keys/keyring")
+FURTHER_KEYRINGS = KEYRING.parent / "processes/*" / KEYRING.name
 CONFIG_NAME, CERTIFICATE_NAME, KEY_NAME = UNIT_CONFIG.name, "tls/server.crt", "tls/server.key"
 CLUSTER_ID_NAME, PROGRESS_NAME, USERS_NAME = "cluster-id", ".setup-progress", "users.yaml"
 SECRET_NAMES = ("secret-a", "secret-b")

@@ -19,7 +19,14 @@ from rivven_cli.setup.deployment import Deployment
 from rivven_cli.setup.inheritance import describe_outside_files
 from rivven_cli.setup.job import Backup, Job
 from rivven_cli.setup.job_folders import INSTALL_LINE, Folder, Outcome
-from rivven_cli.setup.node_files import CLUSTER_ID_NAME, CONFIG_NAME, ETC, KEYRING, PROGRESS_NAME
+from rivven_cli.setup.node_files import (
+    CLUSTER_ID_NAME,
+    CONFIG_NAME,
+    ETC,
+    FURTHER_KEYRINGS,
+    KEYRING,
+    PROGRESS_NAME,
+)
 from rivven_cli.setup.source import Source, name_in_etc
 from rivven_cli.setup.yaml_edit import edit_yaml
 from rivven_cli.tls.key_files import read_file
@@ -78,7 +85,7 @@ def _check_restorable(source: Source, keyrings: Sequence[Path], backup: Backup |
         hint = "if the copy is older than the backup, name the backup with --backup"
         raise CommandFailed(f"the configuration in {source.name} has no backup", hint, Exit.REFUSED)
     if config.storage.encryption.key_source == "file" and not keyrings:
-        hint = f"give the saved copy of {KEYRING} with --keyring"
+        hint = f"give the saved copies of {KEYRING} and {FURTHER_KEYRINGS} with --saved-keyrings or --keyring"
         raise CommandFailed("nothing opens the backup without the node's keyring", hint, Exit.USAGE)
 
 

@@ -42,7 +42,10 @@ def few_machines(nodes: Sequence[NodeInfo]) -> Iterator[Finding]:
     if count_machines(nodes) < ENOUGH:
         is_shared = any(node["version"] and node.get("beside") is not None for node in nodes)
         what = "machines" if is_shared else "nodes"
-        yield TOO_FEW_MACHINES.finding(f"tolerating a failure needs at least three {what}")
+        remedy = TOO_FEW_MACHINES.remedy
+        if is_shared and count_machines(nodes) == 1:  # `rivven setup --add` refuses such a machine.
+            remedy = "add machines by hand: see 'Grow from one node' in docs/operate/cluster.md"
+        yield TOO_FEW_MACHINES.finding(f"tolerating a failure needs at least three {what}", remedy=remedy)
 
 
 def weak_racks(status: ClusterInfo) -> Iterator[Finding]:

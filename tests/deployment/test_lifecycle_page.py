@@ -6,6 +6,7 @@ import json
 import re
 import shlex
 import sys
+import time
 from datetime import datetime
 from functools import partial
 from pathlib import Path
@@ -14,6 +15,7 @@ import pytest
 import yaml
 from cryptography import x509
 
+from rivven_cli.exits import Exit
 from tests.architecture.source import ROOT
 from tests.deployment.programs import required
 from tests.deployment.root_sandbox import (
@@ -39,7 +41,7 @@ JOBS = RESTORE, GROW, ADD, REPLACE, RENEW, ROTATE = (
     "Renew the certificates",
     "Rotate the secret",
 )
-KEEP = "Keep these elsewhere"
+KEEP, REHEARSE = "Keep these elsewhere", "Rehearse a restore"
 EDIT = "  # The auditors have asked for a month.\n  log.retention.hours: 720\n"
 
 until = partial(waiting.until, seconds=120)
@@ -128,7 +130,7 @@ def live_the_first_day(sandbox):
         sandbox.types(SERVER, section(PRODUCTION, heading))
     sandbox.types(DESK, section(PRODUCTION, KEEP))
     until(lambda: backup_is_complete_until(sandbox))
-    sandbox.types(SERVER, section(PRODUCTION, "Rehearse a restore"))
+    sandbox.types(DESK, section(PRODUCTION, REHEARSE))
     sandbox.run(DESK, "rm -r rivven-setup/node-*")  # The checklist.
     for file in ("orders-app.properties", "orders-app.properties.ca.crt"):
         sandbox.run(DESK, f"scp {SERVER}:{file} .")
@@ -139,8 +141,12 @@ def edit_configuration(sandbox):
     text = read_config(sandbox, SERVER).replace("  log.retention.hours: 168\n", EDIT)
     text = re.sub(r"( +)backup: true\n", r"\g<0>\1backup_interval: 60\n", text)
     (sandbox.files(SERVER) / "etc/rivven/rivven.yaml").write_text(text)
+    save_again(sandbox)
+
+
+def save_again(sandbox):
     (_, save_copies), _ = blocks(PRODUCTION, KEEP)
-    sandbox.types(DESK, "$ rm -r saved-config\n", save_copies)
+    sandbox.types(DESK, "$ rm -r saved-config saved-keyrings\n", save_copies)
 
 
 def back_up_every_two_seconds(sandbox):
@@ -262,3 +268,75 @@ def test_deployment_is_restored_grown_replaced_renewed_and_rotated_without_a_los
         sandbox.run(HOSTS[0], "sudo systemctl stop rivven")
         sandbox.run(DESK, "rivven user create later --generate --client-file later.properties")
         sandbox.run(DESK, "kcat -F later.properties -L -m 60")
+
+
+def wait_for_backup(sandbox):
+    now = time.time()
+    until(lambda: backup_is_complete_until(sandbox) > now)
+
+
+def unsaved_keyrings(sandbox, given):
+    """Returns the files of which a rehearsal with `--keyring` warns. It succeeds with the node's own."""
+    command = "rivven cluster restore --rehearse --dry-run --config /etc/rivven/rivven.yaml"
+    options = " --data-dir /var/tmp/trial" + "".join(f" --keyring {file}" for file in given)
+    printed = sandbox.run(SERVER, f"sudo -u rivven env -C / /opt/rivven/bin/{command}{options} 2>&1")
+    [files] = re.findall(r"save a copy of (.*)", printed)
+    return files.split(", ")
+
+
+def refused_rehearsal(sandbox):
+    """Returns the keyring files that the guide's rehearsal misses."""
+    *preparing, restoring, cleaning = (step.command for step in parse_steps(section(PRODUCTION, REHEARSE)))
+    commands = [*preparing, f"{restoring}  # exits with {Exit.KEYS:d}", cleaning]
+    printed = sandbox.types(DESK, *(f"$ {command}\n" for command in commands))
+    return re.findall(r"(/\S+/keyring) of node", printed)
+
+
+@pytest.mark.slow
+@pytest.mark.cluster
+@pytest.mark.timeout(900)
+@needs_root
+def test_what_the_production_page_saves_restores_three_processes_and_its_rehearsal_needs_each_file(tmp_path):
+    required("kcat")
+    keyrings = ["keyring", "processes/1001/keyring", "processes/2001/keyring"]
+    on_the_node = [f"/var/lib/rivven-keys/{each}" for each in keyrings]
+    topics = [f"topic-{number}" for number in range(4)]
+    (_, processes), (_, start), *_ = blocks(ROOT / "docs/operate/processes.md", "Start")
+    with Sandbox(tmp_path, OPERATOR) as sandbox:
+        live_the_first_day(sandbox)
+        with (sandbox.files(SERVER) / "etc/rivven/rivven.yaml").open("a") as config:
+            config.write(processes)
+        edit_configuration(sandbox)
+        back_up_every_two_seconds(sandbox)
+        assert all(f"created the keyring {each};" in sandbox.journal(SERVER) for each in on_the_node)
+        assert "setup --add" not in sandbox.run(DESK, "rivven cluster status --wait")
+        wait_for_backup(sandbox)
+        # No topic needs the new keyrings yet, but the next one will.
+        assert refused_rehearsal(sandbox) == on_the_node[1:]
+
+        sandbox.run(DESK, start.splitlines()[-1])
+        for topic in topics:
+            sandbox.run(DESK, f"rivven topic create {topic} --partitions 1; rivven produce {topic} {topic}")
+        wait_for_backup(sandbox)
+        assert unsaved_keyrings(sandbox, given=on_the_node[:2]) == on_the_node[2:]
+        save_again(sandbox)
+        for keyring, original in zip(keyrings, on_the_node, strict=True):
+            saved = f"saved-keyrings/{SERVER}/{keyring}"
+            sandbox.run(DESK, f"mv {saved} aside")
+            assert refused_rehearsal(sandbox) == [original]
+            sandbox.run(DESK, f"mv aside {saved}")
+        sandbox.types(DESK, section(PRODUCTION, REHEARSE).replace("2 topics", "6 topics"))
+
+        sandbox.run(DESK, f"sudo destroy {SERVER}")
+        [(_, install_node)] = blocks(PAGE, "Install a folder")
+        restore = section(PAGE, RESTORE).replace("2 topics", "6 topics")
+        printed = sandbox.types(DESK, f"$ . /dev/stdin <<'END'\n{install_node}END\n", restore)
+        assert f"created the keyring {on_the_node[0]}" in printed
+        assert stored_records(sandbox) == ["first order"]
+        for topic in topics:
+            assert sandbox.run(DESK, f"rivven consume {topic} --from-beginning --exit-at-end") == f"{topic}\n"
+
+        # The restored processes have new keyrings, but the saved ones go on opening the backup.
+        sandbox.run(DESK, "rivven topic create later --partitions 3; rivven produce later one")
+        wait_for_backup(sandbox)
+        sandbox.types(DESK, section(PRODUCTION, REHEARSE).replace("2 topics", "7 topics"))

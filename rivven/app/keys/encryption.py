@@ -29,7 +29,7 @@ from rivven.keys.former_keks import last_former_provider, read_former_keks
 from rivven.keys.key_file import KeyFileRefused, disk_failures
 from rivven.keys.key_store import STATE_NAME, KeyStore, open_key_store, require_secrets
 from rivven.keys.key_store_backup import StoreCopies
-from rivven.keys.keyring_file import keyring_path, open_keyring
+from rivven.keys.keyring_file import create_keyring, keyring_path
 from rivven.keys.loaded_topic_keys import TracesOf
 from rivven.keys.loader import load_provider
 from rivven.keys.metered_provider import OPERATIONS, OUTCOMES, MeteredProvider
@@ -261,7 +261,7 @@ def open_keys(
             f"{bootstrap}: the key file is missing, and the metadata is encrypted with the key in it"
         )
     if may_make_keyring and needs_new_keyring(files, settings, first_keys=made):
-        open_keyring(settings).create()
+        create_keyring(settings)
     if journal_sealed:
         require_secrets(files, str(settings.key_directory))
     # The store is created first, because a data directory with a bootstrap file must find its store.

@@ -40,7 +40,7 @@ def shorten_backup_interval(server):
 def rehearse_a_restore(server):
     server.wait_until(f"{METRICS} | grep '^rivven_remote_backup_age_seconds [0-9]'")
     assert "Permission denied" in server.machine.attempt("ls /mnt/backup").errors
-    server.operator.types(section(PRODUCTION, "Rehearse a restore"))
+    server.desk.types(section(PRODUCTION, "Rehearse a restore"))
 
 
 def start_with_a_hung_mount(server):

@@ -243,6 +243,7 @@ def test_rehearsal_stays_one_if_it_fails_and_names_what_a_restore_would_lack(mot
     assert done.returncode == 0, done.stderr
     [warning] = [line for line in done.stderr.splitlines() if "only this node's own keyring" in line]
     assert "/orders" in warning and "topic root" not in warning
+    assert warning.endswith(f"save a copy of {key_store(production) / 'keyring'}")
     assert "remote.log.copy.disable: local" in done.stderr
 
     newest = lose_disks(production, tmp_path / "newest")

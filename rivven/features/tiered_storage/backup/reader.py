@@ -72,6 +72,8 @@ class OpenedBackup:
         """The key stores that the providers could decrypt, newest first."""
         self.image = MetadataImage()
         self.directory_users = ""
+        self.lacking: dict[str, int] = {}
+        """The KEKs that were looked for in vain, each with its node."""
         self._refusals: dict[str, str] = {}
         """By KEK id: the reason why no provider could use that KEK."""
         self._enclosed: dict[tuple[int, int, str], dict[UUID, list[TopicKey]]] = {}
@@ -151,6 +153,7 @@ class OpenedBackup:
     def _describe_keks(self, labels: Sequence[StoreLabel]) -> str:
         """Describes, for an error message, the KEKs that these key stores need and why they failed."""
         lacking = [(label.node, [kek for kek in label.keks if kek in self._refusals]) for label in labels]
+        self.lacking |= {kek: node for node, keks in lacking for kek in keks}
         choices = [f"{', '.join(keks)} of node {node}" for node, keks in sorted(lacking) if keks]
         if not choices:
             return "a key store that is not in the backup"
@@ -158,6 +161,19 @@ class OpenedBackup:
         choices += [f"{kek} from before the last restore" for kek in sorted(saved)]
         reason = next(self._refusals[kek] for _, keks in lacking for kek in keks)
         return f"the KEK {' or '.join(choices)} ({reason})"
+
+    def require_all_nodes(self, generation: int) -> None:
+        """Raises KeksMissing unless the newest key store of every node of the cluster is open."""
+        labels = sorted(self.contents.stores.values(), key=lambda label: label.taken_ms)
+        newest = {label.node: label for label in labels if label.generation == generation}
+        opened = {(store.label.generation, store.label.member) for store in self.stores}
+        closed = [
+            f"the key store of node {node} needs {self._describe_keks([label])}"
+            for node, label in sorted(newest.items())
+            if node in self.image.nodes.by_id and (generation, label.member) not in opened
+        ]
+        if closed:
+            raise KeksMissing("; ".join(closed))
 
     def keys_of(self, topic_id: UUID) -> list[TopicKey]:
         """Returns those remote keys of a topic that the providers can unwrap. Blocks."""
@@ -201,8 +217,12 @@ class OpenedBackup:
 
     def missing_key_error(self, key_id: bytes) -> KeksMissing:
         """The error for a remote key that could not be unwrapped. It names the KEKs that would do."""
+        return KeksMissing(f"needs {self.note_missing_key(key_id)}")
+
+    def note_missing_key(self, key_id: bytes) -> str:
+        """Adds the KEKs that would unwrap a remote key to `lacking`, and describes them."""
         holders = [label for label in self.contents.stores.values() if key_id.hex() in label.remote_keys]
-        return KeksMissing(f"needs {self._describe_keks(holders)}")
+        return self._describe_keks(holders)
 
 
 class RestoredKeys:

@@ -7,6 +7,7 @@ run ends here), and fill the directory, which fences the old cluster.
 from __future__ import annotations
 
 import asyncio
+import os
 from collections.abc import Collection, Iterator, Sequence
 from contextlib import AsyncExitStack, contextmanager
 from functools import partial
@@ -17,14 +18,16 @@ from rivven.app.founding import is_founder, require_own_cluster
 from rivven.app.keys.encryption import key_provider_failure
 from rivven.app.metadata import configured_location
 from rivven.app.offline.password_reset import with_audit_file
+from rivven.app.processes.process_role import node_ids
 from rivven.audit.events import Fact, timestamp
 from rivven.clock import SystemClock
 from rivven.cluster.metadata.effective_broker_configs import EffectiveBrokerConfigs
+from rivven.cluster.metadata.image import MetadataImage
 from rivven.cluster.metadata.regions import location_violation
 from rivven.cluster.tiering.remote_log_view import uploads_records
 from rivven.config.models import Config
-from rivven.config.processes import PROCESSES_NAME
-from rivven.config.storage import RemoteConfig
+from rivven.config.processes import PROCESSES_MAX, PROCESSES_NAME
+from rivven.config.storage import KeyringConfig, RemoteConfig
 from rivven.core.plugin_lookup import UnknownExtension
 from rivven.core.start_failures import ExitCode, StartFailed, failures_of
 from rivven.errors import RivvenError
@@ -42,7 +45,7 @@ from rivven.features.tiered_storage.backup.reader import KeksMissing, OpenedBack
 from rivven.features.tiered_storage.backup.restore_preparation import Restoration, writing_nodes
 from rivven.features.tiered_storage.backup.restored_defaults import ChangedDefault, compare_defaults
 from rivven.features.tiered_storage.backup.restored_directory import can_resume, check_empty, fill_directory
-from rivven.features.tiered_storage.backup.saved_keyrings import choose_saved_keks
+from rivven.features.tiered_storage.backup.saved_keyrings import choose_saved_keks, keyrings_with
 from rivven.features.tiered_storage.backup.wrap_trial import try_wraps
 from rivven.features.tiered_storage.rehearsal.preparation import HeldWrites, check_rehearsal
 from rivven.keys.keyring_file import KEYRING_NAME
@@ -69,6 +72,8 @@ class RestoreOptions(NamedTuple):
     accept_missing_end: bool = False
     download: bool = True
     on_progress: OnProgress | None = None
+    only_given_keyrings: bool = False
+    """Whether to ignore the keyrings on this machine, which would be lost with it."""
 
 
 def offline_status(config: Config) -> dict[str, Any]:
@@ -140,10 +145,8 @@ async def _restore(config: Config, options: RestoreOptions) -> dict[str, Any]:
         await store.check_owner(snapshot.cluster_id, owner.generation if owner else 0)
         if not (options.force or config.rehearsal):
             await _require_no_writers(store, contents, snapshot.generation)
-        backup = OpenedBackup(
-            bucket, contents, _providers(options.rehearsed or config, options.keyrings, stack)
-        )
-        await backup.open(snapshot)
+        backup = OpenedBackup(bucket, contents, _providers(options.rehearsed or config, options, stack))
+        await _open_backup(config, backup, snapshot, options)
         restoration = await _check_backup(config, store, backup, options)
         changed = await _check_defaults(config, snapshot, restoration, options.accept_shorter_defaults)
         await asyncio.to_thread(try_wraps, config, restoration)
@@ -154,7 +157,8 @@ async def _restore(config: Config, options: RestoreOptions) -> dict[str, Any]:
         generation = max(owner.generation if owner else 0, snapshot.generation) + (0 if resume else 1)
         facts = _restore_summary(config, restoration, backup, generation) | {"metadata_ms": snapshot.taken_ms}
         facts |= {"changed_defaults": [each._asdict() for each in changed], "node_problems": node_problems}
-        facts["needs_own_keyring"] = await _find_unsaved(config, snapshot, restoration, len(options.keyrings))
+        facts |= await _find_unsaved(config, snapshot, restoration, options)
+        facts["created_keyring"] = None if options.dry_run else _keyring_to_create(config)
         if options.dry_run:
             positions = await plan_positions(restoration, store.clock.now_ms())
         else:
@@ -262,23 +266,73 @@ def _check_founder(config: Config) -> None:
         )
 
 
-def _providers(config: Config, keyrings: Sequence[Path], stack: AsyncExitStack) -> list[KeyProvider]:
-    """Returns the key providers to try: the node's own, its extra processes' keyrings, and `keyrings`.
+def _keyring_settings(config: Config) -> KeyringConfig:
+    """After a move to a key service, the keyring is the previous provider."""
+    settings = config.storage.encryption
+    previous = settings.previous
+    return previous.file if previous is not None and settings.key_source != "file" else settings.file
+
+
+def _own_keyring(config: Config) -> Path:
+    key_directory = config.storage.encryption.key_directory_of(config.data_dir)
+    return _keyring_settings(config).path or key_directory / KEYRING_NAME
+
+
+def _keyring_of(config: Config, image: MetadataImage, node_id: int) -> Path:
+    """Where a node keeps its keyring, if its machine is configured like this one."""
+    own, node = _own_keyring(config), image.nodes.by_id.get(node_id)
+    # Without any keyring, the metadata is unknown.
+    is_further = node.beside is not None if node else node_id in node_ids(config.node.id, PROCESSES_MAX)[1:]
+    return own.parent / PROCESSES_NAME / str(node_id) / own.name if is_further else own
+
+
+def _keyring_to_create(config: Config) -> str | None:
+    own = _own_keyring(config)
+    return str(own) if config.storage.encryption.key_source == "file" and not os.path.exists(own) else None
+
+
+def _providers(config: Config, options: RestoreOptions, stack: AsyncExitStack) -> list[KeyProvider]:
+    """Returns the key providers to try: the node's own, its extra processes' keyrings, and the given ones.
 
     They only read, because a passphrase in the configuration would otherwise seal a saved keyring.
     """
-    settings = config.storage.encryption
-    previous = settings.previous
-    keyring = previous.file if previous is not None and settings.key_source != "file" else settings.file
-    own = keyring.path or settings.key_directory_of(config.data_dir) / KEYRING_NAME
-    paths = [*sorted(own.parent.glob(f"{PROCESSES_NAME}/*/{own.name}")), *keyrings]
+    settings, own = config.storage.encryption, _own_keyring(config)
+    if options.only_given_keyrings:
+        both = filter(
+            None, (settings.model_copy(update={"previous": None}), settings.with_previous_provider())
+        )
+        sections, further = [each for each in both if each.key_source != "file"], []
+    else:
+        sections, further = [settings], sorted(own.parent.glob(f"{PROCESSES_NAME}/*/{own.name}"))
+    passphrase = _keyring_settings(config).passphrase
     providers: list[BuiltInProvider] = [
-        load_provider(settings, config.data_dir, read_only=True),
-        *(keyring_at(path, keyring.passphrase, read_only=True) for path in paths),
+        *(load_provider(section, config.data_dir, read_only=True) for section in sections),
+        *(keyring_at(path, passphrase, read_only=True) for path in (*further, *options.keyrings)),
     ]
     for provider in providers:
         stack.callback(provider.close)
     return list(providers)
+
+
+async def _open_backup(
+    config: Config, backup: OpenedBackup, snapshot: object_format.SnapshotLabel, options: RestoreOptions
+) -> None:
+    try:
+        await backup.open(snapshot)
+        if config.rehearsal and options.only_given_keyrings:
+            # A keyring that no topic needs today may be the only one for the next topic.
+            backup.require_all_nodes(snapshot.generation)
+    except KeksMissing as error:
+        raise _keks_missing(error.message, _name_keyrings(options.rehearsed or config, backup)) from None
+
+
+def _name_keyrings(config: Config, backup: OpenedBackup) -> str:
+    """The end of a hint that names the files which had the missing KEKs."""
+    if config.storage.encryption.key_source != "file" or not backup.lacking:
+        return ""
+    nodes = sorted(set(backup.lacking.values()))
+    files = [f"{_keyring_of(config, backup.image, node)} of node {node}" for node in nodes]
+    return f"; a current copy is missing of {', '.join(files)}"
 
 
 def _keks_missing(reason: str, otherwise: str) -> StartFailed:
@@ -313,7 +367,9 @@ async def _check_backup(
     await restoration.survey()
     otherwise = "; --without TOPIC leaves a topic out"
     if locked := [f"topic {name} {why}" for name, why in sorted(restoration.locked.items())]:
-        raise _keks_missing(_abbreviate(locked), otherwise)
+        raise _keks_missing(
+            _abbreviate(locked), _name_keyrings(options.rehearsed or config, backup) + otherwise
+        )
     if restoration.missing_ends and not options.accept_missing_end:
         otherwise = f"; --accept-missing-end gives up only the pieces at the ends of a partition{otherwise}"
     damage = [each for each in restoration.check.findings if each.problem != "unknown"]
@@ -341,26 +397,29 @@ async def _check_defaults(
 
 
 async def _find_unsaved(
-    config: Config, snapshot: object_format.SnapshotLabel, restoration: Restoration, keyrings: int
-) -> list[str]:
-    """Returns what the given keyrings, which are the last providers, do not open by themselves.
+    config: Config, snapshot: object_format.SnapshotLabel, restoration: Restoration, options: RestoreOptions
+) -> dict[str, list[str]]:
+    """Returns what the given keyrings, which are the last providers, do not open, and the files that do.
 
     The node's own keyring would otherwise hide that a saved one is outdated, until its disk is lost.
     """
-    if not keyrings or config.storage.encryption.key_source != "file":
-        return []
-    backup = restoration.backup
+    backup, keyrings = restoration.backup, len(options.keyrings)
+    if not keyrings or options.only_given_keyrings or config.storage.encryption.key_source != "file":
+        return {"needs_own_keyring": [], "unsaved_keyrings": []}
     saved = OpenedBackup(backup.bucket, backup.contents, backup.providers[-keyrings:])
+    unsaved = set()
     try:
         await saved.open(snapshot)
     except KeksMissing:
-        return ["the metadata"]
-    unsaved = []
-    for topic_id, keys in restoration.keys.items():
-        opened = {key.key_id for key in await asyncio.to_thread(saved.keys_of, topic_id)}
-        if any(key.key_id not in opened for key in keys):
-            unsaved.append(f"topic {backup.image.topics_by_id[topic_id].name}")
-    return sorted(unsaved)
+        unsaved.add("the metadata")
+    else:
+        for topic_id, keys in restoration.keys.items():
+            opened = {key.key_id for key in await asyncio.to_thread(saved.keys_of, topic_id)}
+            for key_id in {key.key_id for key in keys} - opened:
+                unsaved.add(f"topic {backup.image.topics_by_id[topic_id].name}")
+                saved.note_missing_key(key_id)
+    files = await asyncio.to_thread(keyrings_with, backup, saved.lacking)
+    return {"needs_own_keyring": sorted(unsaved), "unsaved_keyrings": files}
 
 
 def _restore_summary(
@@ -369,8 +428,10 @@ def _restore_summary(
     image, restored = backup.image, {topic.name for topic in restoration.topics}
     others = [node.node_id for node in image.nodes.by_id.values() if node.beside is None and config.cluster]
     covered = {each.node for each in restoration.saved_keks if not each.key_name}
-    uncovered = {config.node.id, *others} - covered
+    machines = {config.node.id, *others}
+    processes = {node.node_id for node in image.nodes.by_id.values() if node.beside in machines}
     backs_up_keyrings = config.storage.encryption.key_source == "file" and not config.rehearsal
+    uncovered = sorted((machines | processes) - covered) if backs_up_keyrings else []
     excluded = (topic for topic in restoration.topics if not uploads_records(restoration.config_of(topic)))
     return {
         "cluster_id": image.cluster_id,
@@ -386,5 +447,6 @@ def _restore_summary(
         "excluded_topics": sorted(topic.name for topic in excluded),
         "unknown": [each.key for each in restoration.check.findings if each.problem == "unknown"],
         "other_nodes": [node for node in others if node != config.node.id],
-        "new_keyrings": sorted(uncovered) if backs_up_keyrings else [],
+        "new_keyrings": uncovered,
+        "new_keyring_files": [str(_keyring_of(config, image, node)) for node in uncovered],
     }

@@ -9,7 +9,7 @@ No keyring is changed, apart from the founder's new one in `name_successors`.
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Collection, Iterator, Sequence
 from contextlib import suppress
 
 from msgspec import json
@@ -48,6 +48,11 @@ def choose_saved_keks(config: Config, backup: OpenedBackup) -> list[SavedKek]:
 
     distinct = {(saved.node, saved.key_name, saved.kek): saved for saved in found}
     return [saved for _, saved in sorted(distinct.items()) if _may_return(saved.node, config, backup)]
+
+
+def keyrings_with(backup: OpenedBackup, keks: Collection[str]) -> list[str]:
+    """Returns the paths of the keyrings at hand that have one of these KEKs. Blocks."""
+    return [each.path for each in _readable_keyrings(backup) if any(_has_kek(each, kek) for kek in keks)]
 
 
 def _readable_keyrings(backup: OpenedBackup) -> Iterator[KeyringFile]:
