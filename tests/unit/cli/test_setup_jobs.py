@@ -332,6 +332,18 @@ def test_single_node_is_restored_without_profile_or_ca_and_grows_only_into_a_buc
     assert job_of(1).pair is not None
 
 
+@pytest.mark.usefixtures("single")
+def test_restore_takes_every_keyring_below_a_folder_and_refuses_one_without_any():
+    restore = "setup --restore --from saved --saved-keyrings keys --backup /mnt/backup"
+    Path("keys/processes/1001").mkdir(parents=True)
+    Path("keys/keyring.lock").touch()
+    assert "--saved-keyrings" in refusal(restore, Exit.USAGE)
+    Path("keys/keyring").write_text("first")
+    Path("keys/processes/1001/keyring").write_text("second")
+    rivven(restore)
+    assert job_of(1).keyrings == [b"first", b"second"]
+
+
 def test_first_day_writes_the_backup_and_says_what_to_keep():
     Path("aws").write_text("[ops]\naws_access_key_id = id\naws_secret_access_key = s%cret\n")
     printed = rivven("setup a b c --backup s3://logs/prod?region=eu-west-1 --backup-credentials aws")
