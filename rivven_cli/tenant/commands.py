@@ -425,17 +425,25 @@ def erase(session: CliSession, name: str, file: Path | None, yes: bool, dry_run:
 @output_option
 @pass_session
 def delete(session: CliSession, name: str, yes: bool, dry_run: bool, output: str) -> None:
-    """Delete a tenant with all its resources. Unlike `erase`, this leaves its backups readable."""
+    """Delete a tenant with all its resources. This cannot be undone: it leaves the running backup at once.
+
+    No grace period or deletion protection applies. Unlike `erase`, this keeps the tenant's key, so copies
+    of the backup that you have made elsewhere stay readable. `rivven tenant suspend` only locks a tenant out.
+    """
     from rivven_client.admin.tenants import END_SECONDS
 
+    effect = "cannot be undone: the tenant leaves the running backup at once"
     if dry_run:
         rest.delete_tenant(session.admin.dry_run(), name)
         used = rest.get_tenant(session.admin, name)["used"]
-        report_dry_run(
-            output, f"delete tenant {name} with {describe_contents(used)}", {"name": name, "used": used}
-        )
+        change = f"delete tenant {name} with {describe_contents(used)}; this {effect}"
+        report_dry_run(output, change, {"name": name, "used": used, "warning": f"this {effect}"})
         return
-    confirm(f"Delete tenant {name} with all its topics and users?", yes)
+    confirm(
+        f"This {effect}. `rivven tenant suspend` would only lock it out."
+        f" Delete tenant {name} with all its topics and users?",
+        yes,
+    )
     with timeout_hint("a deletion that has begun goes on by itself once nothing holds it up"):
         rest.delete_tenant(session.admin_with_timeout(END_SECONDS), name)
     report_done(output, f"tenant {name} deleted", {"name": name})

@@ -183,7 +183,7 @@ class TenantCalls(Calls):
 
     @changes
     def delete_tenant(self, name: str) -> None:
-        """Delete a tenant with all that it has. Its key stays, so backups can still be read."""
+        """Delete a tenant with all that it has. It leaves the running backup at once, but its key stays."""
         rest.delete_tenant(self.api, name)
 
     @changes

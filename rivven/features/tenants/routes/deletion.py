@@ -56,7 +56,7 @@ def routes(metadata: MetadataService, feature: TenantsFeature) -> list[AnyRoute]
             Reach.OPERATOR,
             alter,
             delete,
-            "Delete a tenant with all its resources; its key is kept, so backups can still be read",
+            "Delete a tenant with all it has; it leaves the running backup at once, but its key is kept",
             status=204,
             audited=AUDITED,
             target="tenant:{tenant}",
