@@ -77,6 +77,8 @@ class Stage(Enum):
     REQUESTS = auto()
     WORK = auto()
     """The stage that stops the coordinators and background work."""
+    TRAILS = auto()
+    """The stage that closes the tenants' audit trails, after the work that records events in them."""
     UPLOADS = auto()
     """The stage of a shutdown in which the backup uploads what was written.
 

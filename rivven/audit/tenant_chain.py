@@ -1,13 +1,13 @@
 """Builds the hash chain of the audit lines that one node writes to one tenant's audit trail. Pure.
 
-Every batch ends with a signed line, so an idle tenant needs no timer. The chain has no file: after a start it
-continues from its last line in the tenant's topic.
+Every batch ends with a signed line, so an idle tenant needs no timer. After a start the chain continues from
+its last line in the tenant's topic, with what the stop has left `Unsent`.
 """
 
 from __future__ import annotations
 
 from collections import deque
-from dataclasses import replace
+from dataclasses import dataclass, replace
 from typing import Final
 
 from rivven.audit.chain import Chain, Head, line_hash
@@ -32,6 +32,18 @@ STOP: Final = AuditEvent(LIFECYCLE, "stop", "broker")
 """The event for a clean shutdown. Without it, the next start records a possible loss."""
 
 
+@dataclass(frozen=True)
+class Unsent:
+    """What a chain had not stored when its node stopped. The fields are those of `TenantChain`."""
+
+    tenant: str
+    batch: list[bytes]
+    notes: list[AuditEvent]
+    waiting: list[tuple[AuditEvent, int]]
+    lost: int
+    hash_at_stop: str
+
+
 class TenantChain:
     def __init__(self, tenant: str, node_id: int) -> None:
         self.tenant = tenant
@@ -39,6 +51,10 @@ class TenantChain:
         self._chain: Chain | None = None
         self._key_id = ""
         self._notes: list[AuditEvent] = []
+        self._hash_at_stop = ""
+        """The hash of the last line before the stop, if the events after that line were carried over."""
+        self.batch: list[bytes] = []
+        """The lines that are being appended. Until that is confirmed, they may or may not be stored."""
         self.waiting: deque[tuple[AuditEvent, int]] = deque()
         """The audit events that wait to be added to the hash chain, each with its time in milliseconds."""
         self.lost = 0
@@ -50,14 +66,33 @@ class TenantChain:
     def resumed(self) -> bool:
         return self._chain is not None
 
+    @property
+    def has_unsent(self) -> bool:
+        return bool(self.batch or self.waiting or self.lost)
+
+    def unsent(self) -> Unsent:
+        last_hash = self._hash_at_stop if self._chain is None else self._chain.head.hash
+        return Unsent(self.tenant, self.batch, self._notes, list(self.waiting), self.lost, last_hash)
+
+    def carry_over(self, unsent: Unsent) -> None:
+        """Takes over what the last stop has left. This precedes `resume` and all new events."""
+        self.batch, self._notes, self.lost = list(unsent.batch), list(unsent.notes), unsent.lost
+        self._hash_at_stop = unsent.hash_at_stop
+        self.waiting.extend(unsent.waiting)
+
     def resume(self, last: bytes) -> None:
         """Continues the hash chain after this node's last line in the tenant's audit topic.
 
         That line is empty if the topic has none.
         """
+        first = parse_line_header(self.batch[0]) if self.batch else None
+        if first is not None and (not last or first.previous == line_hash(last)):
+            last = self.batch[-1]
+        else:
+            self.batch = []  # It was stored after all, or an older release has continued the chain.
         line = parse_line_header(last)
         self._chain = Chain(Head() if line is None else Head(line.sequence + 1, line_hash(last)))
-        event = parse(last)
+        event = None if line_hash(last) == self._hash_at_stop else parse(last)
         if event is not None and (event["event_type"], event.get("action")) != (LIFECYCLE, STOP.action):
             reason = "the node did not stop in order, so its last events before this line may be missing"
             self._notes.append(AuditEvent(AUDIT, "recovered", result=FAILURE, reason=reason))

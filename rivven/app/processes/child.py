@@ -22,7 +22,7 @@ from typing import Any
 
 from rivven.app.broker import Broker
 from rivven.app.config_source import ConfigOrigin
-from rivven.app.processes.per_process_config import has_partitions, stored_node_ids
+from rivven.app.processes.per_process_config import has_partitions, has_unsent_audit, stored_node_ids
 from rivven.app.processes.process_role import ProcessRole, node_ids, process_index
 from rivven.app.serve import run_broker
 from rivven.audit.events import AuditEvent
@@ -113,8 +113,9 @@ class SupervisedBroker(Broker):
         return left
 
     def _is_drained(self, node_id: int) -> bool:
+        config = self.services.config
         try:
-            return not has_partitions(self.services.config, node_id)
+            return not has_partitions(config, node_id) and not has_unsent_audit(config, node_id)
         except OSError:
             return False  # That process reports why its folder cannot be read.
 
@@ -123,7 +124,8 @@ class SupervisedBroker(Broker):
         while left := await self._remove_drained_nodes():
             if polls % POLLS_PER_LINE == 0:
                 for node_id, copies in left.items():
-                    work = f"handed over {copies} partitions" if copies else "emptied its folder partitions"
+                    rest = "emptied its folder partitions, and sent its lines to tenants' audit trails"
+                    work = f"handed over {copies} partitions" if copies else rest
                     _log.info("node %d runs until it has %s", node_id, work)
             polls += 1
             await asyncio.sleep(POLL_SECONDS)

@@ -9,6 +9,7 @@ from typing import Any, NamedTuple
 
 from rivven.app.processes.process_role import node_ids, process_index
 from rivven.app.storage import QUORUM_JOURNAL, file_exists
+from rivven.audit.unsent_file import UNSENT_NAME
 from rivven.config.admin import NODE_PLACEHOLDER
 from rivven.config.cluster import SECRET_VARIABLE
 from rivven.config.load import ConfigError, validate
@@ -122,6 +123,11 @@ def has_partitions(config: Config, node_id: int) -> bool:
     """Whether a process has anything in its folder of partitions. Raises OSError if that cannot be seen."""
     folder = _process_directory(config.data_dir, node_id) / PARTITIONS_NAME
     return path_exists(folder) and bool(os.listdir(folder))
+
+
+def has_unsent_audit(config: Config, node_id: int) -> bool:
+    """Whether a process still owes tenants' trails the events of its last stop. Raises OSError."""
+    return path_exists(_process_directory(config.data_dir, node_id) / UNSENT_NAME)
 
 
 def archive_directories(config: Config, node_id: int, now_ms: int) -> list[str]:

@@ -16,8 +16,9 @@ The way of an event
 The topic's retention removes old lines, which a later line states.
 
 All state is in memory, on the event loop. A crash loses the waiting events; the node's next line continues
-the chain from its last stored one. Outboxes are keyed by the topic's stored name, so a recreated tenant never
-gets its predecessor's events.
+the chain from its last stored one. A clean stop keeps what it cannot send in the `UnsentFile`, for the next
+start. Outboxes are keyed by the topic's stored name, so a recreated tenant never gets its predecessor's
+events.
 """
 
 from __future__ import annotations
@@ -36,6 +37,7 @@ from rivven.audit.request_context import current_request_id
 from rivven.audit.signing import Signer
 from rivven.audit.tenant_chain import STOP, TenantChain
 from rivven.audit.trail import seconds_to_next_period
+from rivven.audit.unsent_file import UnsentFile
 from rivven.cluster.metadata.audit_trail_hashes import AuditHeads, AuditKey, KeepAuditKey
 from rivven.cluster.metadata.tenants.deletions import audit_topic_of
 from rivven.cluster.metadata.tenants.realms import Tenant
@@ -120,11 +122,15 @@ class TenantTrails:
         """
         self._announcing = asyncio.Lock()
         self._recording: set[asyncio.Task[None]] = set()
+        self._stopping = False
+        self._unsent_file = UnsentFile(s.storage.files, str(s.config.data_dir), s.storage.secrets)
         s.trail.tenants = self
         # Session ids have sixteen digits, because the CLI of earlier releases parses them as numbers.
         s.sessions.drawn_id = lambda: str(10**15 + int.from_bytes(os.urandom(8)) % (9 * 10**15))
         s.tasks.spawn(self._run_count_periods(), "counts of tenants' decisions")
-        s.on_stop(Stage.WORK, self._close)
+        s.on_stop(Stage.NOTICE, self._lift_queue_limits)
+        s.on_stop(Stage.TRAILS, self._close)
+        self._carry_over_unsent()
 
     # -- taking events ---------------------------------------------------------------------------------------
 
@@ -228,7 +234,9 @@ class TenantTrails:
         self, event: AuditEvent, topic: str, outbox: _Outbox, *, beyond_allowance: bool = False
     ) -> None:
         held = len(outbox.waiting)
-        if event is STOP or "operator" in event.details:
+        if self._stopping:
+            fits = True
+        elif "operator" in event.details:
             fits = held < TENANT_EVENTS_MAX + OPERATOR_EVENTS_MAX
         else:
             fits = held < TENANT_EVENTS_MAX and allowance(held, self._waiting, ALL_EVENTS_MAX) > 0
@@ -238,6 +246,9 @@ class TenantTrails:
         else:
             outbox.lost += 1
             self._s.trail.dropped += 1
+        self._start_sending(topic, outbox)
+
+    def _start_sending(self, topic: str, outbox: _Outbox) -> None:
         if outbox.sending is None:
             outbox.hurry = asyncio.Event()
             outbox.sending = self._s.tasks.spawn(self._send(topic, outbox), "a tenant's audit lines")
@@ -355,37 +366,37 @@ class TenantTrails:
         """
         assert outbox.hurry is not None
         await wait_for_event(outbox.hurry, LINGER_SECONDS)
-        lines: list[bytes] = []
         delay = RETRY_SECONDS_MIN
-        while lines or outbox.waiting or outbox.lost:
+        while outbox.has_unsent:
             if audit_topic_of(self._s.metadata.image, outbox.tenant) != topic:
                 self._waiting -= len(outbox.waiting)
                 self._outboxes.pop(topic, None)
                 self._s.trail.end_tenant(outbox.tenant)
                 return
             try:
-                lines = lines or await self._next_lines(topic, outbox)
-                await self.topics.append(topic, lines)
+                if not outbox.resumed:
+                    await self._resume_chain(topic, outbox)
+                outbox.batch = outbox.batch or await self._next_lines(topic, outbox)
+                await self.topics.append(topic, outbox.batch)
             except RivvenError as error:
                 if delay == RETRY_SECONDS_MAX and str(error) != outbox.failure:
                     outbox.failure = str(error)
                     _log.error("the audit trail of the tenant %s waits: %s", outbox.tenant, error)
-                await asyncio.sleep(delay)
+                outbox.hurry.clear()
+                await wait_for_event(outbox.hurry, delay)
                 delay = min(2 * delay, RETRY_SECONDS_MAX)
             else:
-                lines, delay, outbox.failure = [], RETRY_SECONDS_MIN, ""
+                outbox.batch, delay, outbox.failure = [], RETRY_SECONDS_MIN, ""
         outbox.sending, outbox.hurry, outbox.slow = None, None, False
 
+    async def _resume_chain(self, topic: str, outbox: _Outbox) -> None:
+        """Reads the audit topic to find where this node's hash chain ended."""
+        await self._s.metadata.create_internal_topic(topic, 1, TOPIC_CONFIGS)
+        own = (line.data async for line in self.topics.read_backwards(topic) if line.node == outbox.node_id)
+        outbox.resume(await anext(own, b""))
+
     async def _next_lines(self, topic: str, outbox: _Outbox) -> list[bytes]:
-        """Takes a tenant's queued audit events, and returns them as hash-chained lines. The first call reads
-        the audit topic to find where this node's hash chain ended.
-        """
-        if not outbox.resumed:
-            await self._s.metadata.create_internal_topic(topic, 1, TOPIC_CONFIGS)
-            own = (
-                line.data async for line in self.topics.read_backwards(topic) if line.node == outbox.node_id
-            )
-            outbox.resume(await anext(own, b""))
+        """Takes a tenant's queued audit events, and returns them as hash-chained lines."""
         await self._measure_topic(topic, outbox)
         signer = await self._announced_signer()
         before = len(outbox.waiting)
@@ -423,6 +434,29 @@ class TenantTrails:
                 await s.metadata.submit(KeepAuditKey(key))
         return signer
 
+    # -- across a restart ------------------------------------------------------------------------------------
+
+    def _carry_over_unsent(self) -> None:
+        for topic, unsent in self._unsent_file.take().items():
+            if audit_topic_of(self._s.metadata.image, unsent.tenant) == topic:
+                outbox = self._get_or_create_outbox(unsent.tenant, topic)
+                outbox.carry_over(unsent)
+                self._waiting += len(unsent.waiting)
+                self._start_sending(topic, outbox)
+        sending = [outbox.sending for outbox in self._outboxes.values() if outbox.sending]
+
+        async def remove_file_once_sent() -> None:
+            if sending:
+                await asyncio.wait(sending)
+            if not self._stopping:
+                self._unsent_file.store({})
+
+        self._s.tasks.spawn(remove_file_once_sent(), "tenants' audit lines from before the start")
+
+    def _lift_queue_limits(self) -> None:
+        """Makes room for the counts and the usage that the stop records all at once."""
+        self._stopping = True
+
     async def _close(self) -> None:
         await self._s.trail.record_repeats()
         await self._end_hour()
@@ -432,6 +466,12 @@ class TenantTrails:
             if outbox.hurry is not None:
                 outbox.hurry.set()
         if sending := [each.sending for each in self._outboxes.values() if each.sending and not each.failure]:
-            await asyncio.wait(sending, timeout=STOP_SECONDS_MAX)
+            seconds = min(STOP_SECONDS_MAX, self._s.config.shutdown_timeout_secs / 4)
+            await asyncio.wait(sending, timeout=seconds)
         self._s.trail.idle_charges = self.charges()  # They are stored when the operator's trail closes.
         self._s.trail.tenants = None
+        for outbox in self._outboxes.values():
+            if outbox.sending is not None:
+                outbox.sending.cancel()
+        unsent = {topic: outbox.unsent() for topic, outbox in self._outboxes.items() if outbox.has_unsent}
+        self._unsent_file.store(unsent)
