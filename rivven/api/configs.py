@@ -63,6 +63,7 @@ from rivven.cluster.metadata.group_configs import (
 )
 from rivven.cluster.metadata.kafka_errors import topic_not_found
 from rivven.cluster.metadata.service import MetadataService
+from rivven.cluster.metadata.topic_settings import DELETE_DELAY, capped_settings
 from rivven.cluster.metadata.topic_state import Topic
 from rivven.cluster.replicas import Replicas
 from rivven.core.fair_share import Ledger, allowance
@@ -197,9 +198,9 @@ class ConfigHandlers:
 
     def entries_of(self, topic: Topic, wanted: Collection[str] | None = None) -> list[ConfigEntry]:
         """Returns a topic's effective settings: all of them, or only the wanted ones."""
-        return topic_entries(
-            topic.configs, self._broker_config_layers(), self._metadata.topic_defaults, wanted
-        )
+        defaults = self._metadata.topic_defaults
+        own = capped_settings(topic.name, topic.configs, defaults)
+        return topic_entries(own, self._broker_config_layers(), defaults, wanted)
 
     def _broker_config_layers(self) -> BrokerLayers:
         metadata = self._metadata
@@ -491,8 +492,12 @@ class ConfigHandlers:
     def _check_for_tenant(self, name: str, changes: Sequence[ConfigChange]) -> None:
         topic = self._metadata.image.topics.get(name)
         present = {each.setting.name: each.value for each in self.entries_of(topic)} if topic else {}
+        # The stored value is no change either, although it is described as capped.
+        unchanged = DELETE_DELAY, topic.configs.get(DELETE_DELAY) if topic else None
         settings = [
-            (each.name, None if each.operation == ConfigOperation.DELETE else each.value) for each in changes
+            (each.name, None if each.operation == ConfigOperation.DELETE else each.value)
+            for each in changes
+            if (each.name, each.value) != unchanged
         ]
         check_topic_settings(settings, present, self._limits)
 

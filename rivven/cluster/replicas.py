@@ -29,7 +29,7 @@ from rivven.cluster.metadata.erasure_orders import ErasureOrders
 from rivven.cluster.metadata.mirrors.bridges import Mirror
 from rivven.cluster.metadata.partition_state import PartitionRow
 from rivven.cluster.metadata.topic_names import TRANSACTION_TOPIC, is_soft_deleted, soft_deleted_name
-from rivven.cluster.metadata.topic_settings import running_config
+from rivven.cluster.metadata.topic_settings import capped_settings, running_config
 from rivven.cluster.partition import Partition
 from rivven.config.topic_settings import TopicConfig
 from rivven.core.time_slices import iterate_with_pauses
@@ -459,7 +459,7 @@ class Replicas:
     def _config_of(self, hosted: _HostedTopic) -> TopicConfig:
         """Returns the effective config. A soft-deleted topic has no retention, so it is restored whole."""
         configs = {**hosted.configs, **_NO_RETENTION} if is_soft_deleted(hosted.name) else hosted.configs
-        return running_config(configs, self._defaults)
+        return running_config(capped_settings(hosted.name, configs, self._defaults), self._defaults)
 
     def _attach_remote_tier(self, hosted: _HostedTopic, config: TopicConfig) -> None:
         """Sets `remote` on the partitions that have or will get records in a bucket, and clears it on the

@@ -13,11 +13,13 @@ from functools import lru_cache
 from typing import Final
 
 from rivven.config.settings import Setting, SettingKind, SettingValue, settings_by_name
-from rivven.config.topic_settings import TOPIC_SETTINGS, TopicConfig, topic_config
+from rivven.config.topic_settings import TOPIC_DEFAULTS, TOPIC_SETTINGS, TopicConfig, topic_config
+from rivven.protocol.namespaces import prefix_of
 
 CLEANUP_POLICY: Final = "cleanup.policy"
 TIERED: Final = "remote.storage.enable"
 DELETE_ON_DISABLE: Final = "remote.log.delete.on.disable"
+DELETE_DELAY: Final = "file.delete.delay.ms"
 
 TIER_SETTINGS: Final = frozenset(
     {TIERED, DELETE_ON_DISABLE, "remote.log.copy.disable", "local.retention.ms", "local.retention.bytes"}
@@ -167,6 +169,17 @@ def canonical(setting: Setting, text: str) -> str:
     if value != setting.default:
         raise ValueError(f"the value {text!r} is not supported, only {setting.format(setting.default)!r}")
     return setting.format(value) or ""
+
+
+def capped_settings(topic: str, own: Mapping[str, str], defaults: Mapping[str, str]) -> Mapping[str, str]:
+    """Returns a topic's own settings as they apply. `topic` is its stored name.
+
+    Deleted segments count against no quota, so a tenant cannot keep them longer than the broker does.
+    """
+    if DELETE_DELAY not in own or not prefix_of(topic):
+        return own
+    longest = defaults.get(DELETE_DELAY, TOPIC_DEFAULTS[DELETE_DELAY])
+    return {**own, DELETE_DELAY: min(own[DELETE_DELAY], longest, key=int)}
 
 
 def running_config(own: Mapping[str, str], defaults: Mapping[str, str]) -> TopicConfig:
