@@ -9,12 +9,11 @@ from __future__ import annotations
 import json
 import logging
 from collections.abc import Mapping
-from typing import Final
+from typing import Final, Protocol
 
 import msgspec
 
 from rivven.audit.tenant_chain import Unsent
-from rivven.keys.secrets import Secrets
 from rivven.log import framed_file
 from rivven.log.files import Files
 
@@ -25,12 +24,19 @@ MAGIC: Final = b"RVUA"
 VERSION: Final = 1
 
 
+class FileSealer(Protocol):
+    """Encrypts a file if the broker encrypts. `keys.secrets.Secrets` implements it."""
+
+    def seal_file(self, name: str, content: bytes) -> bytes: ...
+    def open_file(self, name: str, stored: bytes) -> bytes: ...
+
+
 class UnsentFile:
     """The unsent events by the stored name of their audit topic. Failures are logged, because a trail must
     prevent neither a start nor a stop.
     """
 
-    def __init__(self, files: Files, folder: str, secrets: Secrets) -> None:
+    def __init__(self, files: Files, folder: str, secrets: FileSealer) -> None:
         self._files = files
         self._folder = folder
         self._path = f"{folder}/{UNSENT_NAME}"
