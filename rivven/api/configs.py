@@ -200,7 +200,7 @@ class ConfigHandlers:
         """Returns a topic's effective settings: all of them, or only the wanted ones."""
         defaults = self._metadata.topic_defaults
         own = capped_settings(topic.name, topic.configs, defaults)
-        return topic_entries(own, self._broker_config_layers(), defaults, wanted)
+        return topic_entries(own, self._broker_config_layers(), defaults, wanted, stored=topic.configs)
 
     def _broker_config_layers(self) -> BrokerLayers:
         metadata = self._metadata

@@ -123,7 +123,7 @@ class TopicHandler(Handler):
             for topic in topics.list_topics(connection, internal=True):
                 key = ResourceKey(self.kind, realm, topic.name)
                 if key in keys if keys is not None else topic.name not in RESERVED_TOPICS | imported:
-                    own = topics.topic_settings(connection, topic.name)[0]
+                    own = topics.topic_settings(connection, topic.name, uncapped=True)[0]
                     config = {name: own[name] for name in own if keys or not _is_internal_topic(name, realm)}
                     found[key] = {
                         "partitions": topic.partitions,

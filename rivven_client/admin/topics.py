@@ -98,8 +98,13 @@ def _partitions(connection: Connection, name: str, description: Any) -> tuple[Pa
     )
 
 
-def topic_settings(connection: Connection, name: str) -> tuple[dict[str, str], dict[str, str]]:
-    """The settings of a topic: those set on it, and all of them with their effective values."""
+def topic_settings(
+    connection: Connection, name: str, *, uncapped: bool = False
+) -> tuple[dict[str, str], dict[str, str]]:
+    """The settings of a topic: those set on it, and all of them with their effective values.
+
+    With `uncapped`, the former have the values that were set, even where the broker caps them.
+    """
     from confluent_kafka.admin import ConfigResource, ConfigSource
 
     resource = ConfigResource(ConfigResource.Type.TOPIC, name)
@@ -107,6 +112,10 @@ def topic_settings(connection: Connection, name: str) -> tuple[dict[str, str], d
     own_source = ConfigSource.DYNAMIC_TOPIC_CONFIG.value
     everything = {key: entries[key].value for key in sorted(entries)}
     own = {key: value for key, value in everything.items() if entries[key].source == own_source}
+    for key in own if uncapped else ():
+        last = entries[key].synonyms.get(key)  # Of synonyms with one name, the library keeps the last.
+        if last is not None and last.source == own_source:
+            own[key] = last.value
     return own, everything
 
 

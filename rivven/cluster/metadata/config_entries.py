@@ -95,12 +95,19 @@ def topic_entries(
     layers: BrokerLayers,
     defaults: Mapping[str, str],
     wanted: Collection[str] | None = None,
+    *,
+    stored: Mapping[str, str] = {},
 ) -> list[ConfigEntry]:
-    """Returns a topic's `wanted` entries, or all, sorted by name. `defaults` are the broker's defaults."""
+    """Returns a topic's `wanted` entries, or all, sorted by name. `defaults` are the broker's defaults.
+
+    A `stored` value that is capped in `own` is the second synonym, so that a client can compare with it.
+    """
     entries = []
     for name in _wanted_names(KNOWN, wanted):
         setting = KNOWN[name]
         sources = list(_topic_sources(name, own, layers))
+        if name in stored and stored[name] != own[name]:
+            sources.insert(1, Synonym(name, stored[name], ConfigSource.DYNAMIC_TOPIC))
         source = sources[0].source if sources else ConfigSource.DEFAULT
         value = own[name] if name in own else defaults.get(name, setting.format(setting.default))
         entries.append(ConfigEntry(setting, value, source, False, tuple(sources)))

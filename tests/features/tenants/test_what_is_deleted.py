@@ -84,3 +84,15 @@ def test_tenant_delete_says_in_its_help_question_and_dry_run_that_the_backup_los
             said = " ".join((done.stdout + done.stderr).split())
             assert "leaves the running backup at once" in said and "cannot be undone" in said, words
         assert json.loads(done.stdout)["dry_run"]
+
+
+def test_apply_compares_a_capped_delay_with_the_stored_value(tmp_path):
+    with ShippedBroker(tmp_path).unharmed() as broker:
+        acme, file = make_tenant(broker, "acme"), tmp_path / "topics.yaml"
+        for delay in MONTH, "60000", MONTH:
+            file.write_text(json.dumps({"topics": [{"name": "orders", "config": {DELAY: delay}}]}))
+            first, again = (acme.rivven("apply", "-f", file) for _ in range(2))
+            assert (first.returncode, again.returncode) == (0, 0), first.stderr + again.stderr
+            assert DELAY in first.stdout and DELAY not in again.stdout
+            assert described(acme.connection(), "orders") == "60000"
+        assert MONTH in acme.rivven("export").stdout
