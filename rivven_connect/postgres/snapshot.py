@@ -17,11 +17,13 @@ import sqlite3
 from collections.abc import Callable, Sequence
 from concurrent.futures import ThreadPoolExecutor, wait
 from contextlib import closing
+from functools import partial
 from threading import Event
 from time import time_ns
 from typing import Any, NamedTuple, TypeVar
 
 import orjson
+from psycopg2.errors import LockNotAvailable
 
 from rivven.telemetry.logs import get_logger
 from rivven_client.failures import NotAllowed
@@ -112,12 +114,29 @@ class Snapshot:
             )
             reader.ask("begin isolation level repeatable read, read only")
             reader.ask("set transaction snapshot %s", name)
-        lock = f"lock {', '.join(table.sql for table in tables)} in access share mode"
-        waiting.run("lock the tables of its snapshot", reader, lambda: reader.ask(lock))
+        self._lock(tables, waiting)
         for table in tables:  # A table that was rewritten since the snapshot would look empty.
             if not table == reader.table(table.name) == catalog.table(table.name):
                 raise StreamEnded(f"{table.name} was altered while its snapshot began")
         self._origin = (self.lsn, None, time_ns() // 1000, "true")
+
+    def _lock(self, tables: Sequence[SourceTable], waiting: Waiting) -> None:
+        """Never waits for one table while it holds another. A migration that alters both would deadlock with
+        the snapshot, and PostgreSQL could abort the migration.
+        """
+        reader, first = self._reader, tables[0]
+        reader.ask("savepoint unlocked")
+        while True:
+            lock_first = partial(reader.ask, f"lock {first.sql} in access share mode")
+            waiting.run("lock the tables of its snapshot", reader, lock_first)
+            try:
+                for table in tables:
+                    reader.ask(f"lock {table.sql} in access share mode nowait")
+                return
+            except LockNotAvailable:
+                reader.ask("rollback to unlocked")
+                first = table
+                self._check_stop()
 
     def abort_if_blocking(self, catalog: Database) -> None:
         """Ends the snapshot if its locks block a schema migration, because the application's queries would

@@ -8,6 +8,7 @@ import pytest
 
 from rivven_client.admin.topics import alter_topic, create_topic
 from rivven_connect.postgres import capture, stopped_tables, tables, unfollowed_changes
+from rivven_connect.postgres.database import Database
 from tests.connect.changes import brief
 from tests.connect.postgres import PASSWORD, Postgres
 from tests.connect.shop import Shop, line_of
@@ -449,3 +450,24 @@ def test_statement_for_the_owner_of_a_new_table_locks_no_other(shop):
         shop.sql(f"set lock_timeout = '1s'; {statement}")
     with shop.streaming("orders", "notes", user=shop.name):
         shop.agrees("notes")
+
+
+@pytest.mark.parametrize(("held", "other"), [("notes", "orders"), ("orders", "notes")])
+def test_snapshot_that_waits_for_one_table_of_a_migration_locks_no_other(shop, monkeypatch, held, other):
+    shop.sql(NOTES)
+    with closing(shop.postgres.connect(shop.name)) as connection:
+        migration, create_slot = connection.cursor(), Database.create_slot
+
+        def begin_migration_after_slot(database, name, *, for_snapshot=False):
+            made = create_slot(database, name, for_snapshot=for_snapshot)
+            if for_snapshot:  # The slot would wait for an earlier migration.
+                monkeypatch.setattr(Database, "create_slot", create_slot)
+                migration.execute(f"begin; alter table {held} add state text")
+            return made
+
+        monkeypatch.setattr(Database, "create_slot", begin_migration_after_slot)
+        with shop.running("*"):
+            wait(shop, lambda: shop.status.waits_for)
+            migration.execute(f"lock {other} nowait; alter table {other} add state text; commit")
+            shop.agrees("notes")
+            orders_go_on(shop)
