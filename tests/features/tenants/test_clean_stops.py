@@ -11,7 +11,9 @@ from tests.cluster.processes import Machine
 from tests.features.tenants.trails import own_event, own_events, own_lines
 from tests.shipped.broker import ShippedBroker
 from tests.shipped.cluster import ShippedCluster
-from tests.shipped.tenants import make_tenant
+from tests.shipped.command import execute
+from tests.shipped.earlier import RELEASED, program_of
+from tests.shipped.tenants import api_of, make_tenant
 from tests.shipped.trail import assert_chained
 from tests.shipped.waiting import until
 
@@ -145,3 +147,41 @@ def test_damaged_file_of_unsent_lines_is_named_and_the_trail_marks_the_loss(tmp_
         own_event(tenant, action="recovered")
         until(lambda: not (broker.data / UNSENT_NAME).exists())
         assert UNSENT_NAME in broker.logged()
+
+
+def stop_with_unsent_lines(broker):
+    """Returns the tenant, whose usage is now only in the file."""
+    tenant, ordinary = tenant_with_orders(broker), broker.program
+    broker.patch(HANGING_TRAIL.format(stored=False, room=5000)).restart()
+    write_to_each_partition(tenant)
+    assert broker.stop() == 0
+    broker.program = ordinary
+    return tenant
+
+
+@pytest.mark.parametrize("encrypted", [False, True])
+def test_file_of_unsent_lines_is_private_and_sealed_where_the_broker_encrypts(tmp_path, encrypted):
+    with ShippedBroker(tmp_path, extra={"storage": {"encryption": {"enabled": encrypted}}}) as broker:
+        tenant, file = stop_with_unsent_lines(broker), broker.data / UNSENT_NAME
+        assert file.stat().st_mode & 0o777 == 0o600
+        assert (b"acme" in file.read_bytes()) != encrypted
+        broker.start()
+        assert_whole(tenant, PARTITIONS, [broker])
+
+
+def test_release_opens_a_directory_with_unsent_lines_and_a_namesake_never_gets_them(tmp_path):
+    released = program_of(RELEASED, tmp_path)
+    with ShippedBroker(tmp_path) as broker:
+        stop_with_unsent_lines(broker)
+        ordinary = broker.program
+        for program in ordinary, released:
+            verified = execute([program, "log", "verify", broker.data])
+            assert verified.returncode == 0, verified.stdout + verified.stderr
+        broker.program = released
+        broker.start()
+        api_of(broker).delete("/v1/tenants/acme")
+        namesake = make_tenant(broker, "acme")
+        assert (broker.data / UNSENT_NAME).exists()
+        broker.program = ordinary
+        broker.restart()
+        assert_whole(namesake, 0, [broker])
