@@ -9,7 +9,7 @@ from contextlib import closing
 import pytest
 from confluent_kafka import Consumer, Producer, TopicPartition
 
-from tests.conformance.client import Client
+from tests.conformance.client import Client, batch
 from tests.features.tiered_storage.backups import (
     FEW_PARTITIONS,
     backed_up,
@@ -20,6 +20,7 @@ from tests.features.tiered_storage.backups import (
 from tests.features.tiered_storage.tiered import QUICK, alter
 from tests.shipped.broker import ShippedBroker
 from tests.shipped.command import RIVVEN, execute
+from tests.shipped.earlier import RELEASED, program_of
 
 pytestmark = [pytest.mark.durability, pytest.mark.slow]
 
@@ -135,3 +136,31 @@ def test_stop_is_clean_although_finishing_the_rolls_would_outlast_its_limit(tmp_
         assert broker.stop() == 0
         broker.start()
         assert keys_in(broker, topic) == [*(key for key, _ in history), b"now"]
+
+
+@pytest.mark.parametrize("by_release", [False, True])
+def test_producers_are_exact_after_a_stop_with_unfinished_rolls(tmp_path, by_release):
+    program = program_of(RELEASED, tmp_path) if by_release else RIVVEN
+    now = int(time.time() * 1000)
+    with ShippedBroker(tmp_path, settings=SETTINGS).patch(SLOW_ROLLS, after_imports=True) as broker:
+        with Client(broker.connection()) as client:
+            topic = client.create_topic(retention_ms=str(100 * DAY_MS), segment_ms=str(DAY_MS // 2))
+            producers = [client.producer_id() for _ in range(40)]
+
+            def numbered(index, sequence):
+                producer, epoch = producers[index]
+                ids = {"producer_id": producer, "producer_epoch": epoch, "base_sequence": sequence}
+                return batch(b"v", timestamps=[now - (80 - 2 * index) * DAY_MS], **ids)
+
+            assert not any(client.produce(topic, numbered(index, 0)).error_code for index in range(40))
+        assert broker.stop() == 0
+        assert len(list(broker.data.rglob("*.index"))) < segment_count(broker) - 1
+        verified = execute([program, "log", "verify", broker.data])
+        assert verified.returncode == 0, verified.stdout + verified.stderr
+        broker.program = program
+        broker.start()
+        with Client(broker.connection()) as client:
+            for index in range(40):
+                assert client.produce(topic, numbered(index, 0)).base_offset == index  # A retry.
+                assert client.produce(topic, numbered(index, 1)).base_offset == 40 + index
+            assert len(client.values(topic)) == 80
