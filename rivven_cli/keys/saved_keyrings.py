@@ -7,9 +7,13 @@ from pathlib import Path
 import click
 
 
-def _keyrings_in(_context: click.Context, _option: click.Parameter, folder: Path | None) -> tuple[Path, ...]:
-    if folder is None:
-        return ()
+def _keyrings_in_all(
+    _context: click.Context, _option: click.Parameter, folders: tuple[Path, ...]
+) -> tuple[Path, ...]:
+    return tuple(keyring for folder in folders for keyring in _keyrings_in(folder))
+
+
+def _keyrings_in(folder: Path) -> tuple[Path, ...]:
     from rivven_keys.keyring_file import KEYRING_NAME
 
     found = tuple(sorted(path for path in folder.rglob(KEYRING_NAME) if not path.is_dir()))
@@ -21,7 +25,8 @@ def _keyrings_in(_context: click.Context, _option: click.Parameter, folder: Path
 saved_keyrings_option = click.option(
     "--saved-keyrings",
     type=click.Path(path_type=Path, exists=True, file_okay=False),
-    callback=_keyrings_in,
+    multiple=True,
+    callback=_keyrings_in_all,
     metavar="DIR",
-    help="Use every file named keyring in this folder and below it, instead of the node's own keyrings.",
+    help="Use every file named keyring in or below this folder, instead of the node's own; repeatable.",
 )

@@ -342,6 +342,10 @@ def test_restore_takes_every_keyring_below_a_folder_and_refuses_one_without_any(
     Path("keys/processes/1001/keyring").write_text("second")
     rivven(restore)
     assert job_of(1).keyrings == [b"first", b"second"]
+    Path("more").mkdir()
+    Path("more/keyring").write_text("third")
+    rivven(f"{restore} --saved-keyrings more")
+    assert job_of(1).keyrings == [b"first", b"second", b"third"]
 
 
 def test_first_day_writes_the_backup_and_says_what_to_keep():
