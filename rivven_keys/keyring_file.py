@@ -72,6 +72,10 @@ class KeyringAway(KeyGone):
     """The message without its advice to make one, for callers whom a new keyring would not help."""
 
 
+class KekUnknown(KeyGone):
+    """The keyring is readable, and has never had the KEK."""
+
+
 class KeyringSealed(KeyRefused):
     """The keyring is sealed, and no passphrase was given."""
 
@@ -138,7 +142,7 @@ class KeyringFile:
         with self._locked_keyring() as keyring:
             kek = keyring.find(wrapped.key_id)
             if kek is None:
-                raise KeyGone(f"{self._path}: the keyring has no key {wrapped.key_id}")
+                raise KekUnknown(f"{self._path}: the keyring has no key {wrapped.key_id}")
             if kek.destroyed:
                 raise KeyGone(f"{self._path}: the key {wrapped.key_id} was destroyed")
             nonce, sealed = wrapped.blob[:NONCE_BYTES], wrapped.blob[NONCE_BYTES:]

@@ -191,6 +191,12 @@ def keks_in(copy: Mapping[str, bytes]) -> dict[str, str]:
     return found
 
 
+def newest_keks_in(copy: Mapping[str, bytes]) -> dict[str, str]:
+    """By key name: the KEK that came last into the node's history. Raises KeyFileRefused."""
+    history = keks_in({"keks": copy["keks"]}) if "keks" in copy else {}
+    return {name: kek for kek, name in history.items()}
+
+
 def remote_keys_in(stored: StoredTopic, provider: KeyProvider, cluster_id: str) -> list[TopicKey]:
     """Unwraps a topic's remote keys with the provider of the node that stored them. Blocks.
 

@@ -263,6 +263,7 @@ class ErasureFiles:
                 return known
             every = dict(list((known | dict(found)).items())[-KEKS_MAX:])
             self._write_keks(every)
+            self.store.changes += 1  # So the backup learns of a rotation, which a rehearsal checks.
             return every
 
     def forget_keks(self, gone: Collection[str]) -> None:

@@ -227,7 +227,35 @@ def test_two_processes_share_the_folder_and_are_restored_from_it(folder, tmp_pat
         shutil.rmtree(node.data)
         done = restore(node, *(word for file in saved.rglob("keyring") for word in ("--keyring", file)))
         assert done.returncode == 0, done.stderr
+        assert done.facts["changed_defaults"] == [], "the configuration is the same"
         node.start()
         rows = list(enumerate(ORDERS))
         assert consume(node.connection(), "orders", (0, 1)) == {0: rows, 1: rows}
         assert wait_for_backup(node)["faults"] == []
+
+
+def test_rehearsal_refuses_keyrings_from_before_a_rotation_and_blames_only_a_faulty_file(folder, tmp_path):
+    node = broker_with(folder, tmp_path)
+
+    def save(name):
+        return shutil.copytree(key_store(node), tmp_path / name)
+
+    def rehearse(saved):
+        wait_for_backup(node)
+        words = "cluster", "restore", "--rehearse", "--dry-run", "--saved-keyrings", saved
+        return Rehearsal(node, tmp_path / "trial").offline(*words)
+
+    with Machine(node).with_count(2).unharmed():
+        create(node, "orders", ORDERS)
+        before = save("before")
+        assert rehearse(before).returncode == 0
+        assert rivven_as(node, None, "keys", "rotate").returncode == 0
+        said = refused(rehearse(before), Exit.KEYS)
+        assert "new topics will need k2-" in said
+        assert all(f"{file} of node" in said for file in key_store(node).rglob("keyring"))
+
+        after = save("after")
+        assert rehearse(after).returncode == 0
+        (after / "keyring").chmod(0o644)
+        said = refused(rehearse(after), Exit.KEYS)
+        assert f"chmod 600 {after}/keyring" in said

@@ -17,7 +17,6 @@ from __future__ import annotations
 import asyncio
 from base64 import b64decode
 from collections.abc import Sequence
-from itertools import product
 from typing import NamedTuple
 from uuid import UUID
 
@@ -42,8 +41,9 @@ from rivven.machine.journal_frames import records_of
 from rivven.remote import sealing
 from rivven.remote.bucket import Altered, Bucket, Missing
 from rivven_keys import framed_file
-from rivven_keys.keyring_file import KeyringAway
+from rivven_keys.keyring_file import KekUnknown, KeyringAway
 from rivven_keys.provider import KeyContext, KeyGone, KeyMismatch, KeyProvider, KeyRefused, WrappedKey
+from rivven_shared.listing import first_few
 
 
 class KeksMissing(StorageFailed):
@@ -131,23 +131,28 @@ class OpenedBackup:
         return OpenedStore(label, files, topics_in(files), secrets, envelopes.envelopes_in(files))
 
     def _unwrap_metadata_key(self, wrapped: WrappedKey, cluster_id: str) -> bytes | None:
+        errors: list[Exception] = []
         for provider in self.providers:
             try:
                 return provider.unwrap(wrapped, KeyContext(cluster_id).metadata())
             except (KeyGone, KeyRefused, KeyMismatch) as error:
-                self._refusals[wrapped.key_id] = _describe_refusal(error)
+                errors.append(error)
+        self._refusals[wrapped.key_id] = _describe_refusals(errors)
         return None
 
     def _open_any_envelope(self, alternatives: Sequence[Envelope], cluster_id: str) -> bytes | None:
         """Returns the content of the first envelope whose saved KEK a provider has."""
-        for envelope, provider in product(alternatives, self.providers):
-            try:
-                content = envelopes.open_envelope(envelope, provider, cluster_id)
-            except (KeyGone, KeyRefused, KeyMismatch) as error:
-                self._refusals[envelope.kek] = _describe_refusal(error)
-                continue
-            self._refusals.pop(envelope.kek, None)
-            return content
+        for envelope in alternatives:
+            errors: list[Exception] = []
+            for provider in self.providers:
+                try:
+                    content = envelopes.open_envelope(envelope, provider, cluster_id)
+                except (KeyGone, KeyRefused, KeyMismatch) as error:
+                    errors.append(error)
+                    continue
+                self._refusals.pop(envelope.kek, None)
+                return content
+            self._refusals[envelope.kek] = _describe_refusals(errors)
         return None
 
     def _describe_keks(self, labels: Sequence[StoreLabel]) -> str:
@@ -186,14 +191,15 @@ class OpenedBackup:
         return list(found.values())
 
     def _unwrap_remote_keys(self, store: OpenedStore, stored: StoredTopic) -> list[TopicKey]:
-        cluster_id, refusal = self.image.cluster_id, ""
+        cluster_id = self.image.cluster_id
+        errors: list[Exception] = []
         for provider in self.providers:
             try:
                 return remote_keys_in(stored, provider, cluster_id)
             except (KeyGone, KeyRefused, KeyMismatch) as error:
-                refusal = _describe_refusal(error)
+                errors.append(error)
         # A KEK is missing only if no provider has it.
-        self._refusals[stored.wrapped.key_id] = refusal
+        self._refusals[stored.wrapped.key_id] = _describe_refusals(errors)
         place = store.label.generation, store.label.member, stored.key_name
         if place not in self._enclosed:
             content = self._open_any_envelope(store.envelopes.get(stored.key_name, ()), cluster_id)
@@ -262,6 +268,16 @@ class RestoredKeys:
 
     def sealer(self, header: SegmentHeader) -> Sealer:
         return DataKey(bytes(self.key(header.topic_key_id).unwrap(header)), header.algorithm)
+
+
+def _describe_refusals(errors: Sequence[Exception]) -> str:
+    """Of several keyrings, it names only those with a fault: the others just belong to other nodes."""
+    faults = [error for error in errors if not isinstance(error, KekUnknown | KeyringAway)]
+    unknown = [error for error in errors if isinstance(error, KekUnknown)]
+    reasons = [_describe_refusal(error) for error in faults]
+    if unknown:
+        reasons.append(str(unknown[0]) if len(unknown) == 1 else f"{len(unknown)} keyrings do not have it")
+    return first_few(list(dict.fromkeys(reasons or map(_describe_refusal, errors))), 3, separator="; ")
 
 
 def _describe_refusal(error: Exception) -> str:

@@ -45,7 +45,11 @@ from rivven.features.tiered_storage.backup.reader import KeksMissing, OpenedBack
 from rivven.features.tiered_storage.backup.restore_preparation import Restoration, writing_nodes
 from rivven.features.tiered_storage.backup.restored_defaults import ChangedDefault, compare_defaults
 from rivven.features.tiered_storage.backup.restored_directory import can_resume, check_empty, fill_directory
-from rivven.features.tiered_storage.backup.saved_keyrings import choose_saved_keks, keyrings_with
+from rivven.features.tiered_storage.backup.saved_keyrings import (
+    choose_saved_keks,
+    keyrings_with,
+    require_newest_keks,
+)
 from rivven.features.tiered_storage.backup.wrap_trial import try_wraps
 from rivven.features.tiered_storage.rehearsal.preparation import HeldWrites, check_rehearsal
 from rivven.keys.keyring_file import KEYRING_NAME
@@ -322,6 +326,8 @@ async def _open_backup(
         if config.rehearsal and options.only_given_keyrings:
             # A keyring that no topic needs today may be the only one for the next topic.
             backup.require_all_nodes(snapshot.generation)
+            if (options.rehearsed or config).storage.encryption.key_source == "file":
+                await asyncio.to_thread(require_newest_keks, backup, snapshot.generation)
     except KeksMissing as error:
         raise _keks_missing(error.message, _name_keyrings(options.rehearsed or config, backup)) from None
 

@@ -22,6 +22,7 @@ from rivven.cluster.metadata.topic_names import TRANSACTION_TOPIC
 from rivven.cluster.metadata.topic_settings import CLEANUP_POLICY
 from rivven.cluster.metadata.topic_state import Topic
 from rivven.config.broker_settings import OFFSETS_RETENTION, synonyms_of
+from rivven.config.cluster import CLUSTER_DEFAULTS
 from rivven.config.models import Config
 from rivven.config.topic_settings import TOPIC_DEFAULTS
 from rivven.features.tiered_storage.backup.object_format import SnapshotLabel, defaults_in_force
@@ -106,7 +107,12 @@ def _new_defaults(config: Config, image: MetadataImage) -> dict[str, str]:
     dynamic = image.broker_configs
     if config.cluster:  # What a single node had set for its own id does not reach the nodes that join.
         dynamic = {CLUSTER_SCOPE: dynamic.get(CLUSTER_SCOPE, {})}
-    return defaults_in_force(EffectiveBrokerConfigs(config.node.id, config.broker).values(dynamic))
+    broker = dict(config.broker)
+    if (config.processes.count or 1) > 1:  # They start as a cluster, also without that section.
+        broker |= {
+            name: each for name, each in CLUSTER_DEFAULTS.items() if name not in config.broker_explicit
+        }
+    return defaults_in_force(EffectiveBrokerConfigs(config.node.id, broker).values(dynamic))
 
 
 def _old_defaults(snapshot: SnapshotLabel, image: MetadataImage) -> dict[str, str]:

@@ -20,12 +20,13 @@ from rivven.cluster.metadata.identifiers import Identifiers
 from rivven.cluster.metadata.image import MetadataImage
 from rivven.config.models import Config
 from rivven.features.tiered_storage.backup.envelopes import make_saved_kek
-from rivven.features.tiered_storage.backup.reader import OpenedBackup, OpenedStore
-from rivven.keys.key_store_backup import keks_in
+from rivven.features.tiered_storage.backup.reader import KeksMissing, OpenedBackup, OpenedStore
+from rivven.keys.key_store_backup import keks_in, newest_keks_in
 from rivven.keys.metered_provider import MeteredProvider
 from rivven_keys.keyring import key_name_in
 from rivven_keys.keyring_file import KeyringFile
 from rivven_keys.provider import BuiltInProvider, KeyGone, KeyProviderError, KeyRefused
+from rivven_shared.listing import first_few
 
 
 def choose_saved_keks(config: Config, backup: OpenedBackup) -> list[SavedKek]:
@@ -53,6 +54,27 @@ def choose_saved_keks(config: Config, backup: OpenedBackup) -> list[SavedKek]:
 def keyrings_with(backup: OpenedBackup, keks: Collection[str]) -> list[str]:
     """Returns the paths of the keyrings at hand that have one of these KEKs. Blocks."""
     return [each.path for each in _readable_keyrings(backup) if any(_has_kek(each, kek) for kek in keks)]
+
+
+def require_newest_keks(backup: OpenedBackup, generation: int) -> None:
+    """Raises KeksMissing unless the keyrings at hand would open each node's next topic too. Blocks.
+
+    A keyring from before a rotation opens the whole backup, until a topic is created or rewrapped.
+    """
+    keyrings = list(_readable_keyrings(backup))
+    stores = {
+        each.label.node: each for each in reversed(backup.stores) if each.label.generation == generation
+    }
+    lacking = {}
+    for node in sorted(stores.keys() & (backup.image.nodes.by_id or stores).keys()):
+        for name, kek in newest_keks_in(stores[node].files).items():
+            saved = [each for each in stores[node].label.saved_keks if key_name_in(each) == name]
+            if not any(_has_kek(keyring, each) for keyring in keyrings for each in (kek, *saved)):
+                lacking[kek] = node
+    if lacking:
+        backup.lacking = lacking
+        named = first_few([f"{kek} of node {node}" for kek, node in lacking.items()], 5)
+        raise KeksMissing(f"new topics will need {named}")
 
 
 def _readable_keyrings(backup: OpenedBackup) -> Iterator[KeyringFile]:
