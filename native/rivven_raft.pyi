@@ -1,4 +1,4 @@
-"""tikv's raft for Python, which has no clock, socket, disk or thread, and TLS 1.3 by rustls."""
+"""tikv's raft without clock, socket, disk or thread; TLS 1.3 by rustls; and decryption of stored batches."""
 
 import socket
 from collections.abc import Callable, Iterable, Sequence
@@ -18,6 +18,25 @@ def founded(member_id: int, data: bytes) -> _Records:
 
 def recovered(member_id: int, records: _Records) -> tuple[_Records, int, int]:
     """The log with only this member and all entries committed, its earlier commit, and its last index."""
+
+class FrameKey:
+    """A segment's data key, for the algorithm with this number in the segment's header. Raises ValueError."""
+
+    def __init__(self, key: bytes | bytearray, algorithm: int) -> None: ...
+    def open_run(
+        self,
+        data: bytes | bytearray | memoryview,
+        binding: bytes,
+        position: int,
+        bytes_max: int,
+        frames_max: int,
+        upper_bound: int,
+    ) -> tuple[bytes, int, int]:
+        """Decrypts the frames of `data`, which lies at `position` of its segment. Returns their batches,
+        their number, and the offset after the last one.
+
+        It stops before a frame that is incomplete, invalid, beyond a limit or not authentic.
+        """
 
 class Ready:
     """What the driver has to do. A message is (receiver, bytes, whether it is a snapshot)."""

@@ -150,13 +150,16 @@ SERIES = [
     ("generated/endings/test_endings.py", "rivven_client/ rivven_cli/consume/ groups server", 1, 40),
     ("client/test_model.py", "rivven_client/ client/", 4, 100),
     ("fuzz/test_fuzz_admin_api.py", "http app/routes", 1, 15),
+    ("fuzz/test_fuzz_frames.py", "log/encryption native/", 1, 15),
     ("fuzz/test_fuzz_protocol.py", "protocol", 1, 15),
     ("fuzz/test_fuzz_rules.py", "rules", 1, 15),
     ("properties/rules/test_json_walker.py", "rules", 500, 5_000),
     ("unit/log/test_bulk_append.py", LOG, 100, 1_000),
+    ("unit/log/encryption/test_frame_runs.py", "log/encryption native/", 500, 5_000),
 ]
 
 SETTINGS = {
+    "tests/fuzz/test_fuzz_frames.py": "RIVVEN_FUZZ_SECONDS=60",
     "tests/fuzz/test_fuzz_rules.py": "RIVVEN_FUZZ_SECONDS=60",
     "tests/fuzz/test_fuzz_admin_api.py": "RIVVEN_FUZZ_SECONDS=60",
     "tests/fuzz/test_fuzz_protocol.py": "RIVVEN_FUZZ_SECONDS=60",

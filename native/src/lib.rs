@@ -1,8 +1,10 @@
 //! tikv's raft for Python. It has no clock, socket, disk or thread: `rivven.machine.raft_member` brings those.
 //! The modules `tls_*` are TLS 1.3 by rustls, for listeners and between nodes.
+//! `frames` decrypts stored batches.
 //!
 //! `rivven_raft.pyi` describes each call.
 
+mod frames;
 mod messages;
 mod node;
 mod records;
@@ -39,6 +41,7 @@ fn rivven_raft(module: &Bound<'_, PyModule>) -> PyResult<()> {
     module.add_function(wrap_pyfunction!(records::recovered, module)?)?;
     module.add_class::<tls_settings::TlsSettings>()?;
     module.add_class::<tls_session::TlsSession>()?;
+    module.add_class::<frames::FrameKey>()?;
     module.add_class::<node::Node>()?;
     module.add_class::<node::Ready>()
 }

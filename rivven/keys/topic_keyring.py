@@ -30,6 +30,7 @@ from rivven.log.encryption.sealing import (
     DataKey,
     KeyUnavailable,
     SegmentHeader,
+    segment_sealer,
 )
 from rivven_keys.provider import KeyMismatch, KeyRefused
 
@@ -158,7 +159,7 @@ class TopicKeyring:
         )
         secret = bytearray(entropy(DATA_KEY_BYTES))
         wrapped = newest.wrap(secret, entropy(NONCE_BYTES), header.binding)
-        sealer = DataKey(bytes(secret), algorithm)
+        sealer = segment_sealer(bytes(secret), algorithm)
         secret[:] = bytes(DATA_KEY_BYTES)
         return header._replace(wrapped_key=wrapped), sealer
 

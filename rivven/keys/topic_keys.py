@@ -37,7 +37,14 @@ from rivven.keys.key_store import KeyStore, StoredTopic
 from rivven.keys.loaded_topic_keys import HeldTopics, LoadedTopicKeys, Pause, TracesOf
 from rivven.keys.metered_provider import MeteredProvider
 from rivven.keys.topic_keyring import Entropy, TopicKey, TopicKeyring, new_ring
-from rivven.log.encryption.sealing import ALGORITHMS, DataKey, KeyUnavailable, Sealer, SegmentHeader
+from rivven.log.encryption.sealing import (
+    ALGORITHMS,
+    DataKey,
+    KeyUnavailable,
+    Sealer,
+    SegmentHeader,
+    segment_sealer,
+)
 from rivven.workers.threads import Threads
 from rivven_keys.provider import (
     KeyContext,
@@ -243,7 +250,7 @@ class TopicKeys:
 
     def _unwrap_sealer(self, header: SegmentHeader) -> DataKey:
         secret = self._require_keyring(header.topic_id).data_key(header)
-        sealer = DataKey(bytes(secret), header.algorithm)
+        sealer = segment_sealer(bytes(secret), header.algorithm)
         secret[:] = bytes(len(secret))
         return sealer
 

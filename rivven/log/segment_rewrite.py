@@ -20,17 +20,17 @@ from typing import NamedTuple
 
 from rivven.errors import CorruptMessage, StorageFailed
 from rivven.log.encryption import sealing
+from rivven.log.encryption.frame_runs import open_frames
 from rivven.log.encryption.sealing import (
     FRAME_CLEAR_BYTES,
     SEGMENT_HEADER_BYTES,
-    DataKey,
     FrameRefused,
     KeyUnavailable,
     Seal,
     frame_intact,
-    open_frame,
     parse_frame,
     parse_segment_header,
+    segment_sealer,
 )
 from rivven.log.files import File
 from rivven.log.segment_scan import Hole, skip_holes
@@ -79,6 +79,7 @@ class Read(NamedTuple):
     next_position: int
 
 
+_Batches = Iterator[tuple[memoryview, BatchHeader]]
 _new_read = partial(tuple.__new__, Read)  # Its constructor is Python code.
 
 
@@ -94,19 +95,25 @@ def read_batches(file: File, source: SourceSegment, position: int = 0) -> Iterat
     # The window is the part of the file that is in memory. It is read anew if it lacks a header or a batch.
     window = memoryview(b"")
     start = 0  # the window's position in the file
-    while (position := skip_holes(position, source.holes)) < source.size_bytes:
+    decrypted: _Batches | None = None  # the window's batches from `position` on
+    while (following := skip_holes(position, source.holes)) < source.size_bytes:
+        if following != position:
+            position, decrypted = following, None
         left = source.size_bytes - position
         if start + len(window) - position < min(header_bytes, left):
-            window, start = memoryview(file.read(min(READ_BYTES, left), position)), position
+            window = memoryview(file.read(min(READ_BYTES, left), position))
+            start, decrypted = position, None
         try:
             size = _stored_size(window, position - start, seal)
             if size > left:
                 raise CorruptBatch("a batch is cut short by the end of the segment")
             if position + size > start + len(window):
                 window = memoryview(file.read(min(max(READ_BYTES, size), left), position))
-                start = position
+                start, decrypted = position, None
+            if seal is not None and decrypted is None:
+                decrypted = open_frames(seal, window[position - start :], position)
             stored = window[position - start : position - start + size]
-            batch, header = _check_and_decrypt(stored, position, seal)
+            batch, header = _check_and_decrypt(stored, decrypted)
         except (CorruptBatch, FrameRefused) as error:
             raise CorruptMessage(f"{source.path} at position {position}: {error.message}") from None
         position += size
@@ -119,11 +126,11 @@ def batches_in(
     """Yields stored batches from memory, each checked, and decrypted if `seal` is given. `position` is where
     `data` lies in its segment. Raises CorruptMessage.
     """
-    at = 0
+    at, decrypted = 0, None if seal is None else open_frames(seal, data, position)
     while at < len(data):
         try:
             size = _stored_size(data, at, seal)
-            found = _check_and_decrypt(data[at : at + size], position + at, seal)
+            found = _check_and_decrypt(data[at : at + size], decrypted)
         except (CorruptBatch, FrameRefused) as error:
             raise CorruptMessage(f"position {position + at}: {error.message}") from None
         at += size
@@ -144,23 +151,21 @@ def _source_cipher(file: File, source: SourceSegment) -> Seal | None:
         return None
     if source.key is None:
         raise KeyUnavailable(f"{source.path} is encrypted, and the worker was not given its key")
-    return Seal(header, DataKey(source.key, header.algorithm))
+    return Seal(header, segment_sealer(source.key, header.algorithm))
 
 
 def _stored_size(window: memoryview, at: int, seal: Seal | None) -> int:
     return parse_header(window, at).size_bytes if seal is None else parse_frame(window, at)[1]
 
 
-def _check_and_decrypt(
-    stored: memoryview, position: int, seal: Seal | None
-) -> tuple[memoryview, BatchHeader]:
-    if seal is None:
-        batch = stored
+def _check_and_decrypt(stored: memoryview, decrypted: _Batches | None) -> tuple[memoryview, BatchHeader]:
+    """If `stored` is a frame, its batch is the next one of `decrypted`."""
+    if decrypted is None:
+        batch, header = stored, parse_header(stored)
     else:
         if not frame_intact(stored):
             raise CorruptBatch("the CRC-32C of an encrypted batch does not match its bytes")
-        batch = memoryview(b"".join(open_frame(seal.sealer, seal.header, position, stored)))
-    header = parse_header(batch)
+        batch, header = next(decrypted)
     if not crc_matches(batch, 0, header):
         raise CorruptBatch("the batch's CRC-32C does not match")
     return batch, header
@@ -173,7 +178,7 @@ def target_cipher(target: Target) -> Seal | None:
     header = parse_segment_header(target.header)
     if header is None:
         raise StorageFailed("a new encrypted segment was given a header that is not valid")
-    return Seal(header, DataKey(target.key, header.algorithm))
+    return Seal(header, segment_sealer(target.key, header.algorithm))
 
 
 class SegmentWriter:

@@ -16,6 +16,7 @@ from rivven.log.encryption.sealing import (
     KeyUnavailable,
     Sealer,
     SegmentHeader,
+    segment_sealer,
 )
 
 _WRAPPING = 1
@@ -53,11 +54,11 @@ class StaticSegmentKeys:
         wrapped = bytearray(nonce + bytes(WRAPPED_KEY_BYTES - NONCE_BYTES))
         into = memoryview(wrapped)[NONCE_BYTES:]
         DataKey(self._keys[key_id], _WRAPPING).seal(nonce, data_key, header.binding, into)
-        return header._replace(wrapped_key=bytes(wrapped)), DataKey(data_key, self.algorithm)
+        return header._replace(wrapped_key=bytes(wrapped)), segment_sealer(data_key, self.algorithm)
 
     def sealer(self, header: SegmentHeader) -> Sealer:
         """Returns the encryptor of an existing segment. Raises KeyUnavailable, FrameRefused."""
-        return DataKey(self.export(header), header.algorithm)
+        return segment_sealer(self.export(header), header.algorithm)
 
     def export(self, header: SegmentHeader) -> bytes:
         """The data key of an existing segment. Raises KeyUnavailable, FrameRefused."""

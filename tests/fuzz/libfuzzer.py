@@ -6,7 +6,7 @@ from pathlib import Path
 
 
 def run_fuzzer(target, samples, folder, seconds, seed, *options):
-    """Fuzzes the script `target` of this folder from `samples`, and fails the test if it finds anything."""
+    """Fuzzes the script `target` of this folder from `samples`, and returns its log. A finding fails."""
     corpus = folder / "corpus"
     corpus.mkdir()
     for index, sample in enumerate(samples):
@@ -26,3 +26,4 @@ def run_fuzzer(target, samples, folder, seconds, seed, *options):
     limited = ["timeout", "--foreground", "--signal=KILL", str(seconds + 100), *command]
     done = subprocess.run(limited, capture_output=True, text=True, check=False)
     assert done.returncode == 0, done.stdout[-2000:] + done.stderr[-4000:]
+    return done.stderr

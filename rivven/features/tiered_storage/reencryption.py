@@ -26,9 +26,10 @@ from rivven.core.tasks import wait_for_event
 from rivven.errors import RivvenError, StorageFailed
 from rivven.features.tiered_storage.key_manager import RemoteKeyManager
 from rivven.features.tiered_storage.partition_keys import PartitionKeys
+from rivven.log.encryption.frame_runs import open_frames
 from rivven.log.encryption.reencryption import ReencryptionProgress
-from rivven.log.encryption.sealing import SEGMENT_HEADER_BYTES, Seal, open_frame, parse_frame, seal_batch
-from rivven.records.batch import parse_header
+from rivven.log.encryption.sealing import SEGMENT_HEADER_BYTES, Seal, seal_batch
+from rivven.records.batch import iterate_batches
 from rivven.remote.manifest import Piece
 from rivven.remote.manifest_reader import ManifestReader
 from rivven.remote.remote_log import RemoteLog, Resealed
@@ -182,15 +183,14 @@ async def reseal(remote: RemoteLog, manager: RemoteKeyManager, number: int) -> A
 
 async def _reencrypt_batches(data: memoryview, old: Seal | None, position: int, new: Seal) -> bytearray:
     """Returns the batches of an uploaded piece, encrypted under a new data key. Raises FrameRefused."""
-    frames, at, count = bytearray(), 0, 0
-    while at < len(data):
-        if old is None:
-            batch = stored = data[at : at + parse_header(data, at).size_bytes]
-        else:
-            stored = data[at : at + parse_frame(data, at)[1]]
-            batch = memoryview(b"".join(open_frame(old.sealer, old.header, position + at, stored)))
+    if old is None:
+        batches = (data[at : at + header.size_bytes] for at, header in iterate_batches(data))
+    else:
+        batches = (batch for batch, _ in open_frames(old, data, position))
+    frames, count = bytearray(), 0
+    for batch in batches:
         frames += seal_batch(new.sealer, new.header, SEGMENT_HEADER_BYTES + len(frames), batch)
-        at, count = at + len(stored), count + max(len(stored), TURN_BYTES // 128)
+        count += max(len(batch), TURN_BYTES // 128)
         if count >= TURN_BYTES:
             count = 0
             await asyncio.sleep(0)

@@ -1,8 +1,8 @@
 """Finds and decrypts the batches of an encrypted segment that make up a fetch response.
 
-`batch_search` does the same for an unencrypted segment. The only I/O is the caller's `read` function. A
-fetch's limits count the plaintext bytes that the client gets. A batch that fails to decrypt is never skipped
-and never returned.
+`batch_search` does the same for an unencrypted segment, and `frame_runs` does the decrypting. The only I/O is
+the caller's `read` function. A fetch's limits count the plaintext bytes that the client gets. A batch that
+fails to decrypt is never skipped and never returned.
 
 Terms
 -----
@@ -21,46 +21,32 @@ for large frames, it may also read ahead by half of what the call has taken, whi
 
 from __future__ import annotations
 
-from struct import Struct
-
 from rivven.log.batch_search import (
-    JOINED_BYTES_MAX,
     IndexWrong,
     ReadChunk,
     ReadRequest,
     ReadResult,
     SegmentRead,
 )
+from rivven.log.encryption.frame_runs import (
+    BEGINNING,
+    UNCOUNTED_BYTES,
+    DecryptedBatches,
+    decrypt_frame_at,
+    read_clear,
+)
 from rivven.log.encryption.sealing import (
-    FORMAT_VERSION,
     FRAME_BYTES_MIN,
     FRAME_CLEAR_BYTES,
-    FRAME_MAGIC,
     FRAME_OVERHEAD_BYTES,
-    FrameRefused,
     Seal,
-    frame_intact,
-    open_frame,
 )
-from rivven.log.files import Buffer
 from rivven.log.segment_scan import BatchDamaged
 
 CHUNK_BYTES_MAX = 4 << 20
 """The most bytes that one call returns, unless its first batch is larger."""
 SKIP_READ_BYTES = 4096
 """How far the search for an offset reads ahead. By default, an index has an entry for so many bytes."""
-
-_clear = Struct(">5s3xI4xqi11xi")
-"""The unencrypted fields of a frame that a search needs: magic and version, frame length, base offset, batch
-length, and last offset delta.
-"""
-_prefix = Struct(">16x17s4s40s12s")
-"""A frame up to its ciphertext: the batch header before its CRC, that field, the header's rest, the nonce."""
-_associated = Struct(">37sQ17s4s40s")
-"""A frame's associated data: the segment's binding, the position, and the three parts of the batch header."""
-_BEGINNING = FRAME_MAGIC + bytes((FORMAT_VERSION,))
-_UNCOUNTED_BYTES = 12 + FRAME_OVERHEAD_BYTES
-"""The bytes of a frame that its batch's length field does not count."""
 
 
 class _Window:
@@ -104,8 +90,8 @@ class _Window:
 
     def first_frame(self) -> tuple[int, int, int]:
         """Returns the first frame's (base offset, last offset, size in bytes). Raises BatchDamaged."""
-        beginning, size, base, length, delta = _clear.unpack_from(self.data)
-        if beginning != _BEGINNING or size != length + _UNCOUNTED_BYTES or size < FRAME_BYTES_MIN:
+        beginning, size, base, length, delta = read_clear(self.data)
+        if beginning != BEGINNING or size != length + UNCOUNTED_BYTES or size < FRAME_BYTES_MIN:
             raise BatchDamaged(self.position, "no frame of an encrypted batch begins at this position")
         return base, base + delta, size
 
@@ -168,9 +154,11 @@ def _collect_frames(
     next_size = size - FRAME_OVERHEAD_BYTES
     if last >= request.upper_bound or (next_size > request.max_bytes and not request.at_least_one):
         return SegmentRead(request.empty_result, window.position)
-    batches = _Batches(max(next_size, min(request.max_bytes, bytes_max)), frames_max, request.upper_bound)
-    while window.fill(size, batches.read_ahead(size)):
-        batches.decrypt_whole_frames(window, seal)
+    batches = DecryptedBatches(
+        max(next_size, min(request.max_bytes, bytes_max)), frames_max, request.upper_bound
+    )
+    while window.fill(size, _read_ahead(batches, size)):
+        window.advance(batches.add_run(seal, window.data, window.position))
         next_size = 0
         # Beyond half of the frames, the reads would become too small to be worth a system call.
         if 2 * batches.frames_left < frames_max or window.at_end or not window.fill(FRAME_CLEAR_BYTES, 0):
@@ -185,81 +173,9 @@ def _collect_frames(
     return SegmentRead(result, window.position)
 
 
-class _Batches:
-    """The decrypted batches of one read, and the room that is left for more."""
-
-    __slots__ = ("_upper_bound", "buffers", "bytes_left", "frames_left", "next_offset", "size")
-
-    def __init__(self, bytes_max: int, frames_max: int, upper_bound: int) -> None:
-        self.bytes_left = bytes_max
-        self.frames_left = frames_max
-        self._upper_bound = upper_bound
-        self.buffers: list[Buffer] = []
-        self.size = 0
-        self.next_offset = 0
-
-    def read_ahead(self, frame_bytes: int) -> int:
-        """How many bytes to read beyond the next frame, which has this size."""
-        by_frames = max((self.frames_left - 1) * FRAME_BYTES_MIN, self.size // 2)
-        usable = min(by_frames, self.bytes_left - frame_bytes + FRAME_OVERHEAD_BYTES)
-        # If the frames have one size, the read ends with a frame's clear bytes, and nothing must be joined.
-        return usable - usable % frame_bytes + FRAME_CLEAR_BYTES
-
-    def decrypt_whole_frames(self, window: _Window, seal: Seal) -> None:
-        """Takes the window's frames, up to the first that is incomplete, invalid or beyond a limit.
-
-        This is `first_frame` and `open_frame` in one loop, because their calls would cost more than
-        decrypting a small batch. Raises BatchDamaged.
-        """
-        data, position, available = window.data, window.position, len(window.data)
-        binding, decrypt = seal.header.binding, seal.sealer.open
-        read_clear, read_prefix, associated = _clear.unpack_from, _prefix.unpack_from, _associated.pack
-        bytes_left, frames_left, bound = self.bytes_left, self.frames_left, self._upper_bound
-        prefix_bytes = _prefix.size
-        small: list[bytes] = []
-        at = 0
-        while frames_left and at + FRAME_BYTES_MIN <= available:
-            beginning, size, base, length, delta = read_clear(data, at)
-            if beginning != _BEGINNING or size != length + _UNCOUNTED_BYTES or size < FRAME_BYTES_MIN:
-                break
-            end, batch_bytes, next_offset = at + size, size - FRAME_OVERHEAD_BYTES, base + delta + 1
-            if end > available or batch_bytes > bytes_left or next_offset > bound:
-                break
-            before, crc_field, after, nonce = read_prefix(data, at)
-            try:
-                plain = decrypt(
-                    nonce,
-                    data[at + prefix_bytes : end],
-                    associated(binding, position + at, before, crc_field, after),
-                )
-            except FrameRefused:
-                raise _damage(position + at, data[at:end]) from None
-            # The plaintext is the batch's CRC and its records.
-            if size < JOINED_BYTES_MAX:
-                small += before, plain[:4], after, plain[4:]
-            else:
-                self.buffers += b"".join((*small, before, plain[:4], after)), memoryview(plain)[4:]
-                small.clear()
-            self.next_offset = next_offset
-            bytes_left -= batch_bytes
-            frames_left -= 1
-            at = end
-        if small:
-            self.buffers.append(b"".join(small))
-        self.size += self.bytes_left - bytes_left
-        self.bytes_left, self.frames_left = bytes_left, frames_left
-        window.advance(at)
-
-
-def decrypt_frame_at(seal: Seal, position: int, frame: memoryview) -> list[Buffer]:
-    """Decrypt the frame read at `position`; returns its batch's header and records. Raises BatchDamaged."""
-    try:
-        return open_frame(seal.sealer, seal.header, position, frame)
-    except FrameRefused:
-        raise _damage(position, frame) from None
-
-
-def _damage(position: int, frame: memoryview) -> BatchDamaged:
-    """The CRC is checked only after a failure, because a valid authentication tag proves more."""
-    reason = "a frame does not open with its key" if frame_intact(frame) else "CRC-32C does not match"
-    return BatchDamaged(position, reason)
+def _read_ahead(batches: DecryptedBatches, frame_bytes: int) -> int:
+    """How many bytes to read beyond the next frame, which has this size."""
+    by_frames = max((batches.frames_left - 1) * FRAME_BYTES_MIN, batches.size // 2)
+    usable = min(by_frames, batches.bytes_left - frame_bytes + FRAME_OVERHEAD_BYTES)
+    # If the frames have one size, the read ends with a frame's clear bytes, and nothing must be joined.
+    return usable - usable % frame_bytes + FRAME_CLEAR_BYTES

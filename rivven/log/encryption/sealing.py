@@ -30,8 +30,9 @@ from __future__ import annotations
 
 import os
 from collections.abc import Mapping
+from functools import cache
 from struct import Struct
-from typing import NamedTuple, Protocol
+from typing import TYPE_CHECKING, NamedTuple, Protocol
 from uuid import UUID
 
 from crc32c import crc32c
@@ -43,6 +44,9 @@ from rivven.log.files import Buffer
 from rivven.records.batch import CONTROL, HEADER_BYTES, BatchHeader, CorruptBatch, parse_header
 from rivven.records.control import Marker, read_marker
 from rivven.records.uninitialized_buffers import uncleared
+
+if TYPE_CHECKING:
+    from rivven_raft import FrameKey
 
 FORMAT_VERSION = 1
 SEGMENT_MAGIC = b"RVNS"
@@ -99,6 +103,9 @@ class FrameRefused(StorageFailed):
 
 class Sealer(Protocol):
     """An authenticated cipher (AEAD) with its key in memory. Safe to use from several threads."""
+
+    compiled: FrameKey | None
+    """The same key in compiled code, which `frame_runs` uses."""
 
     def seal(self, nonce: bytes, plain: Buffer, associated: bytes, into: memoryview) -> None:
         """Write ciphertext and tag into `into`, which is TAG_BYTES longer than `plain`."""
@@ -339,10 +346,11 @@ class _Aead(Protocol):
 class DataKey:
     """An authenticated cipher (`Sealer`) with a data key in memory. The key is never printed or compared."""
 
-    __slots__ = ("_aead",)
+    __slots__ = ("_aead", "compiled")
 
     def __init__(self, key: bytes, algorithm: int) -> None:
         self._aead: _Aead = AESGCM(key) if algorithm == 1 else ChaCha20Poly1305(key)
+        self.compiled: FrameKey | None = None
 
     def seal(self, nonce: bytes, plain: Buffer, associated: bytes, into: memoryview) -> None:
         self._aead.encrypt_into(nonce, plain, associated, into)
@@ -354,3 +362,21 @@ class DataKey:
             raise FrameRefused(
                 "encrypted data cannot be decrypted: the key is wrong, or the data was changed or moved"
             ) from None
+
+
+def segment_sealer(key: bytes, algorithm: int) -> DataKey:
+    """Returns the cipher for a segment's data key. Dropping it also erases the compiled code's copy."""
+    sealer = DataKey(key, algorithm)
+    if (frame_key := _compiled_key_type()) is not None:
+        sealer.compiled = frame_key(key, algorithm)
+    return sealer
+
+
+@cache
+def _compiled_key_type() -> type[FrameKey] | None:
+    """None if the package rivven-raft is missing, cannot be loaded, or is too old to have it."""
+    try:
+        from rivven_raft import FrameKey
+    except ImportError:
+        return None
+    return FrameKey

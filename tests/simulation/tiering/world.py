@@ -23,7 +23,7 @@ from rivven.features.tiered_storage.backup.former_bucket_folders import FormerFo
 from rivven.features.tiered_storage.bucket_fencing import Fence
 from rivven.features.tiered_storage.service import Tiering
 from rivven.features.tiered_storage.sweeper import Sweeper, register_folder
-from rivven.log.encryption.frame_search import decrypt_frame_at
+from rivven.log.encryption.frame_runs import decrypt_frame_at
 from rivven.log.encryption.sealing import Seal, parse_frame
 from rivven.records.batch import iterate_batches
 from rivven.remote.cache import ReadCache

@@ -11,7 +11,7 @@ import pytest
 from rivven.errors import StorageFailed
 from rivven.features.tiered_storage.backup.missing_ends import without_missing_end
 from rivven.log.aborted_transactions import Aborted
-from rivven.log.encryption.frame_search import decrypt_frame_at
+from rivven.log.encryption.frame_runs import decrypt_frame_at
 from rivven.log.encryption.sealing import Seal, parse_frame
 from rivven.log.retention import delete_records_before
 from rivven.log.segment import segment_path

@@ -11,7 +11,8 @@ from collections.abc import Callable, Iterable, Iterator
 
 from rivven.cluster.tiering.replica_bootstrap import snapshot_saver
 from rivven.log.directory import LogDirectory
-from rivven.log.encryption.sealing import open_frame, parse_frame
+from rivven.log.encryption.frame_runs import open_frames
+from rivven.log.encryption.sealing import Seal
 from rivven.log.epochs import LeaderEpochs
 from rivven.log.partition_log import PartitionLog
 from rivven.log.remote_start import RemoteStart
@@ -118,11 +119,8 @@ def batches_of(archive: ManifestReader, piece: Piece, data: memoryview) -> Itera
         for position, header in iterate_batches(data):
             yield bytearray(data[position : position + header.size_bytes])
         return
-    sealer, at = archive.keys.sealer(sealed), 0
-    while at < len(data):
-        size = parse_frame(data, at)[1]
-        yield bytearray().join(open_frame(sealer, sealed, piece.position + at, data[at : at + size]))
-        at += size
+    for batch, _ in open_frames(Seal(sealed, archive.keys.sealer(sealed)), data, piece.position):
+        yield bytearray(batch)
 
 
 class Download:

@@ -36,7 +36,7 @@ from rivven.keys.key_store_backup import remote_keys_in, topics_in
 from rivven.keys.secrets import BACKUP_SEALING, PLAIN_FILES, open_secret
 from rivven.keys.shredding import record as erasure
 from rivven.keys.topic_keyring import TopicKey
-from rivven.log.encryption.sealing import DataKey, KeyUnavailable, Sealer, SegmentHeader
+from rivven.log.encryption.sealing import KeyUnavailable, Sealer, SegmentHeader, segment_sealer
 from rivven.machine.journal_frames import records_of
 from rivven.remote import sealing
 from rivven.remote.bucket import Altered, Bucket, Missing
@@ -267,7 +267,7 @@ class RestoredKeys:
         return stored
 
     def sealer(self, header: SegmentHeader) -> Sealer:
-        return DataKey(bytes(self.key(header.topic_key_id).unwrap(header)), header.algorithm)
+        return segment_sealer(bytes(self.key(header.topic_key_id).unwrap(header)), header.algorithm)
 
 
 def _describe_refusals(errors: Sequence[Exception]) -> str:

@@ -6,8 +6,8 @@ import pytest
 
 from rivven.config.topic_settings import TopicConfig
 from rivven.errors import ErrorCode, RivvenError
-from rivven.log.batch_search import IndexWrong, ReadRequest, SegmentRead
-from rivven.log.encryption.frame_search import JOINED_BYTES_MAX, read_frames
+from rivven.log.batch_search import JOINED_BYTES_MAX, IndexWrong, ReadRequest, SegmentRead
+from rivven.log.encryption.frame_search import read_frames
 from rivven.log.encryption.sealing import (
     FRAME_OVERHEAD_BYTES,
     SEGMENT_HEADER_BYTES,
@@ -42,6 +42,12 @@ def _content() -> bytes:
 
 CONTENT = _content()
 SIZES = [len(batch) for batch in BATCHES]
+
+
+@pytest.fixture(autouse=True, params=["as installed", "Python alone"])
+def decryption(request, monkeypatch):
+    if request.param == "Python alone":
+        monkeypatch.setattr(SEAL.sealer, "compiled", None)
 
 
 def find(
@@ -111,7 +117,8 @@ def test_oversized_encrypted_batch_is_read_on_a_thread_instead_of_the_event_loop
     assert find(4, 1 << 20, limit=4000, position=START + sum(SIZES[:2]) + 2 * FRAME_OVERHEAD_BYTES) is None
 
 
-def test_encrypted_read_returns_large_batches_as_separate_buffers_and_joins_small_ones() -> None:
+def test_read_in_python_returns_large_batches_as_separate_buffers_and_joins_small_ones(monkeypatch) -> None:
+    monkeypatch.setattr(SEAL.sealer, "compiled", None)
     found = find(4, 1)
     assert found is not None and found.result is not None
     assert SIZES[2] >= JOINED_BYTES_MAX and len(found.result.buffers) == 2
