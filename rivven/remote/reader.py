@@ -20,7 +20,6 @@ from rivven.errors import StorageFailed
 from rivven.log.aborted_transactions import Aborted, fit_to_batches
 from rivven.log.batch_search import ReadRequest, ReadResult, read_batches
 from rivven.log.context import BatchOpener
-from rivven.log.encryption.frame_runs import frames_in_the_time_of
 from rivven.log.encryption.frame_search import read_frames
 from rivven.log.encryption.sealing import FrameRefused, KeyUnavailable, Seal
 from rivven.log.files import Buffer
@@ -150,7 +149,7 @@ class RemoteReader:
                     end_position,
                     request,
                     len(data),
-                    frames_in_the_time_of(LOOP_FRAMES_MAX, seal),
+                    LOOP_FRAMES_MAX,
                     seal,
                     passed_max=len(data),
                 )

@@ -27,8 +27,6 @@ from rivven.log.files import Buffer
 from rivven.log.segment_scan import BatchDamaged
 from rivven.records.batch import BatchHeader, CorruptBatch, iterate_batches
 
-COMPILED_SPEEDUP = 8
-"""The compiled code decrypts at least so many small frames in the time that Python takes for one."""
 AHEAD_BYTES = 128 << 10
 """How far `open_frames` decrypts ahead of its caller. That takes 0.3 ms at most."""
 
@@ -44,11 +42,6 @@ _prefix = Struct(">16x17s4s40s12s")
 _associated = Struct(">37sQ17s4s40s")
 """A frame's associated data: the segment's binding, the position, and the three parts of the batch header."""
 _NO_BOUND = 2**63 - 1
-
-
-def frames_in_the_time_of(frames: int, seal: Seal) -> int:
-    """How many frames this seal decrypts in the time that Python takes for `frames`."""
-    return frames if seal.sealer.compiled is None else frames * COMPILED_SPEEDUP
 
 
 class DecryptedBatches:

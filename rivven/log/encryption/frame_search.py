@@ -45,6 +45,10 @@ from rivven.log.segment_scan import BatchDamaged
 
 CHUNK_BYTES_MAX = 4 << 20
 """The most bytes that one call returns, unless its first batch is larger."""
+COMPILED_FRAMES, COMPILED_BYTES = 6, 2048
+"""What the compiled code may decrypt in place of each frame that Python may. Large frames cost Python more,
+so there it may take half of their size. Whatever that size, a call then takes no longer than in Python.
+"""
 SKIP_READ_BYTES = 4096
 """How far the search for an offset reads ahead. By default, an index has an entry for so many bytes."""
 
@@ -108,8 +112,8 @@ def read_frames(
     *,
     passed_max: int,
 ) -> SegmentRead | None:
-    """Reads and decrypts at most `frames_max` batches for a fetch, from the one that contains or follows
-    `request.offset`.
+    """Reads and decrypts batches for a fetch, from the one that contains or follows `request.offset`. Python
+    takes at most `frames_max`, and the compiled code as many as it decrypts in that time.
 
     It scans from `position` up to `end`, and reads at most `limit` bytes at once. `indexed` is the last
     offset that an index claims for the batch at `position`, or -1.
@@ -118,8 +122,9 @@ def read_frames(
     None if a read would block, or more than `passed_max` frames must be skipped. Raises BatchDamaged for a
     missing frame or one that fails to decrypt, and IndexWrong.
     """
-    window = _Window(read, position, end, limit)
-    ahead = min(request.max_bytes + FRAME_OVERHEAD_BYTES, (frames_max - 1) * FRAME_BYTES_MIN)
+    window, bytes_max = _Window(read, position, end, limit), min(limit, CHUNK_BYTES_MAX)
+    taken_max = frames_max if seal.sealer.compiled is None else frames_max * COMPILED_FRAMES
+    ahead = min(request.max_bytes + FRAME_OVERHEAD_BYTES, (taken_max - 1) * FRAME_BYTES_MIN)
     passed = 0
     while not window.at_end:
         if not window.fill(FRAME_CLEAR_BYTES, ahead):
@@ -128,7 +133,9 @@ def read_frames(
             _check_indexed(window, indexed)
         _, last, size = window.first_frame()
         if last >= request.offset:
-            return _collect_frames(window, request, min(limit, CHUNK_BYTES_MAX), frames_max, seal)
+            if seal.sealer.compiled is not None:
+                bytes_max = min(bytes_max, frames_max * max(COMPILED_BYTES, size // 2))
+            return _collect_frames(window, request, bytes_max, taken_max, seal)
         if passed == passed_max or not window.fill(size, SKIP_READ_BYTES):
             return None
         # Decrypting proves the offsets by which the frame is skipped.

@@ -11,7 +11,7 @@ from types import ModuleType
 import pytest
 
 from rivven.log.encryption import sealing
-from rivven.log.encryption.frame_runs import AHEAD_BYTES, frames_in_the_time_of, open_frames
+from rivven.log.encryption.frame_runs import AHEAD_BYTES, open_frames
 from rivven.log.encryption.sealing import ALGORITHMS, FRAME_OVERHEAD_BYTES, Seal, segment_sealer
 from rivven.records.batch import assemble_batch, parse_header
 from rivven.records.control import Marker, build_marker
@@ -120,7 +120,7 @@ def test_python_decrypts_alone_if_the_package_cannot(package, monkeypatch):
     [batch] = batches_with((5,))
     frame = sealing.seal_batch(seal.sealer, seal.header, START, memoryview(batch))
     assert list(open_frames(seal, memoryview(frame), START)) == [(batch, parse_header(batch))]
-    assert frames_in_the_time_of(256, seal) == 256
+    assert seal.sealer.compiled is None
 
 
 HOLD_A_KEY = """

@@ -105,7 +105,21 @@ def test_encrypted_read_returns_nothing_at_or_above_the_offset_bound() -> None:
     assert found is not None and found.result is not None and found.result.size == 0
 
 
-def test_encrypted_read_stops_at_the_maximum_number_of_frames() -> None:
+@pytest.mark.cluster
+@pytest.mark.parametrize(("size", "taken"), [(10, 6 * 20), (1000, 38), (8000, 10)])
+def test_compiled_read_stops_at_its_bound_of_frames_or_bytes(size, taken, monkeypatch):
+    monkeypatch.setattr(SEAL.sealer, "compiled", KEYS.sealer(SEAL.header).compiled)
+    content = bytearray(SEAL.header.encode())
+    for offset in range(200):
+        batch = batch_of(bytes(size))
+        patch_offset_and_epoch(batch, offset, 0)
+        content += seal_batch(SEAL.sealer, SEAL.header, len(content), batch)
+    found = find(0, 1 << 20, 200, content=bytes(content), frames_max=20)
+    assert taken // 2 < found.result.next_offset <= taken
+
+
+def test_read_in_python_stops_at_the_maximum_number_of_frames(monkeypatch) -> None:
+    monkeypatch.setattr(SEAL.sealer, "compiled", None)
     found = find(0, 1 << 20, frames_max=2)
     assert batches(found) == b"".join(BATCHES[:2])
     assert found is not None and found.result is not None
