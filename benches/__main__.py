@@ -9,7 +9,6 @@ import os
 import pickle
 import platform
 import re
-import shutil
 import signal
 import sys
 import tempfile
@@ -28,9 +27,9 @@ from benches.scenarios.catalogue import Scenarios
 SECONDS = 3.0  # one throughput measurement; long enough for several segment flushes
 DEFAULT_RUN = {
     "kafka": 1200,
+    "cloud": 240,
     "security": 240,
     "fail_over": 120,
-    "cloud": 240,
 }
 """Its scenarios, each with the seconds after which it is ended."""
 RUN_SECONDS_MAX = 1800
@@ -91,9 +90,6 @@ def _check_setting(report: Report) -> None:
     """Say at the start of the long run what would make its results less useful."""
     if not platform.python_version().startswith(f"{image_python()}."):
         report.note(f"the image has Python {image_python()}, and this run has {platform.python_version()}")
-    for tool in ("perf", "py-spy"):
-        if not shutil.which(tool):
-            report.note(f"`{tool}` is not on the PATH, so the profiles lack its samples")
 
 
 def image_python() -> str:
@@ -151,7 +147,8 @@ def _run(name: str, report: Report, directory: Path, given: argparse.Namespace) 
         if rows := [load for load in given.loads if (load.nodes > 1) == (name == "cluster")]:
             turns.measure(rows)
     elif name == "cloud":
-        cloud.measure(report, directory, given.loads, given.seconds or kafka.SECONDS, given.rounds, beside)
+        rows = given.loads if given.rows else cloud.ROWS
+        cloud.measure(report, directory, rows, given.seconds or kafka.SECONDS, given.rounds, beside)
     elif name == "aged":
         aged.measure(report, directory / "broker", beside)
     elif name in LASTING:

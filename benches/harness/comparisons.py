@@ -50,12 +50,10 @@ class Target(NamedTuple):
 
 @dataclass
 class Comparison:
-    """`samples` and `profiles` are by side. Samples at the same place are of the same round."""
+    """`samples` are by side. Samples at the same place are of the same round."""
 
     name: str
     samples: dict[str, list[Sample]]
-    profiles: dict[str, dict[str, dict[str, float]]] = field(default_factory=dict)
-    """Per cent of the samples, by the kind of profile and the library or function."""
     fast_paths: dict[str, dict[str, float]] = field(default_factory=dict)
     """Per cent of the requests that took the fast path, by side and API."""
     device_limits: list[float] = field(default_factory=list)
@@ -77,9 +75,6 @@ class Comparison:
     def ratio(self, side: str, peer: str, figure: str) -> float:
         """The quotient of the medians. It lies between the least and the greatest of `ratios`."""
         return self.median(side, figure) / self.median(peer, figure)
-
-    def share_of_device(self, side: str) -> float:
-        return self.median(side, "rate") / median(self.device_limits)
 
     def judged(self, targets: Sequence[Target]) -> list[tuple[Target, float]]:
         """The targets whose two sides were measured, each with its ratio."""

@@ -333,7 +333,7 @@ def _live_load(client: Callable, traffic: Traffic, nodes: int = 1, **facts: Any)
 
 def _lives() -> Iterator[Load]:
     usual, quiet = Traffic(100, 5000), Traffic(1000, 200)
-    yield _live_load(live.java, usual, stretch=LAP_TURNS, rounds=4, on_other_python=True)
+    yield _live_load(live.java, usual, stretch=LAP_TURNS, rounds=4)
     yield _live_load(live.java, Traffic(1000, 5000), stretch=2, rounds=3)
     yield _live_load(live.java, quiet, rounds=3)
     yield _live_load(live.java, Traffic(10, 200), rounds=3)
@@ -342,7 +342,7 @@ def _lives() -> Iterator[Load]:
     for rate in (20_000, 1000, 200):
         yield _live_load(live.java, Traffic(100, rate), rounds=3)
     # With librdkafka or three replicas on two cores, Kafka does not keep up with the usual rate. Its delay
-    # shows only that, so the default row with three replicas has a lower rate.
+    # shows only that, so the last rows with three replicas have lower rates.
     yield _live_load(live.librdkafka, usual, rounds=3)
     yield _live_load(live.librdkafka, quiet, rounds=3)
     yield _live_load(live.java, usual, 3, rounds=3)
@@ -357,7 +357,8 @@ def _applications() -> Iterator[Load]:
         return Load(name, title, unit, partial(_application, application), USUAL)
 
     commits = load("commits-8", "commits, 8 consumers that wait", "commit", applications.commits)
-    yield replace(commits, sides=(KAFKA, SYNCED))  # Rivven syncs offsets, whatever the topic says.
+    # Rivven syncs offsets, whatever the topic says.
+    yield replace(commits, sides=(KAFKA, SYNCED), on_other_python=True)
     yield load("transactions-4", "transactions, 4 producers", "transaction", applications.transactions)
     web = load("web-20", "sends, 20 aiokafka producers that wait", "record", applications.web)
     yield replace(web, targets=[Target("cost", 0.75, SYNCED, BEFORE_PACING + SYNCS)])
@@ -422,36 +423,10 @@ def select(names: Sequence[str]) -> list[Load]:
 
 
 LOADS = (*_lives(), *_applications(), *_batches(), *_others())
-IN_SHORT = {
-    "live-100x5000": ("p50", "p99", "cost"),
-    "live-fan": ("p50",),
-    "live-100xmax": ("rate",),
-    "java-default-produce": ("rate",),
-    "java-default-fetch": ("rate",),
-    "commits-8": ("rate", "cost"),
-    "transactions-4": ("rate", "cost"),
-    "web-20": ("cost",),
-    "idempotent-12x2000": ("cost",),
-    "bulk-lz4": ("cost",),
-    "bulk-zstd": ("cost",),
-}
-"""The figures that the short turns open with. Their loads are measured first, after the longest warm-up."""
-DEFAULT_LOADS = select(
-    [
-        *IN_SHORT,
-        "live-1000x5000",
-        "live-1000x200",
-        "live-10x200",
-        "live-100x20000",
-        "live-100x1000",
-        "live-100x200",
-        "default",
-        "connections",
-        "parked",
-        "replicas-live-100x1000",
-    ]
-)
-"""Those without `--rows`. Only one has three replicas, because three Kafkas take minutes to warm up."""
+APPLICATIONS = select(["commits", "transactions", "web", "bulk-lz4", "bulk-zstd"])
+"""They are measured first, after the longest warm-up."""
+DEFAULT_LOADS = [*APPLICATIONS, *select(["live-1000x200", "live-10x200", "default", "connections", "parked"])]
+"""Those without `--rows`. None measures what a sustained load does, so each quantity is given once."""
 WARMING = {
     1: select(["live-100x5000", "live-100x20000", "connections-synced", "java-default-produce"]),
     3: select(["live-100x5000"]),

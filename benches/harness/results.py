@@ -1,4 +1,4 @@
-"""Writes a run into `RESULTS.md`, `results.json`, the plot, the README's figures and the sizing table."""
+"""Writes a run into `RESULTS.md`, `results.json`, the README's figures and the sizing table."""
 
 from __future__ import annotations
 
@@ -7,7 +7,6 @@ import re
 from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import asdict
 from pathlib import Path
-from statistics import median
 
 from benches.harness import sustained_pages, sustained_run
 from benches.harness.comparisons import (
@@ -20,13 +19,11 @@ from benches.harness.comparisons import (
     WARM_COMPILER_CORES,
     Comparison,
     Sample,
-    is_worse,
 )
-from benches.harness.loads import IN_SHORT, LOADS, NARROW, USUAL, WIDE, Load
-from benches.harness.plot import Point, plot
+from benches.harness.loads import LOADS, NARROW, USUAL, WIDE, Load
 from benches.harness.report import Report, Row, marked, number, run_of, table
 
-SAVED, PLOT = "benches/results.json", "benches/delay.svg"
+SAVED = "benches/results.json"
 README, RESULTS, SIZING = "README.md", "benches/RESULTS.md", "docs/operate/speed.md"
 KEPT = "\n## Method\n"
 """From this heading on, `RESULTS.md` is written by hand."""
@@ -39,50 +36,14 @@ MACHINE = (
 )
 FIGURE_NAMES = {"rate": "throughput", "cost": "CPU time", "p50": "latency", "p99": "latency"}
 FAST_PATH_APIS, FAST_PATH_USUAL = ("Produce", "Fetch"), 98
-START, FIRST_RECORD, IDLE_MEMORY = "start", ("to the first accepted produce", "s"), ("idle memory", "MB")
-"""The group, and the cases with their units, that the first table shows too."""
-START_TITLES = {FIRST_RECORD: "from the start to the first record", IDLE_MEMORY: "idle memory"}
 FALLEN_BEHIND_US = 100_000
 BETTER = "better is"
 LOADS_EXPLAINED = (
-    "Rivven syncs to disk before it acknowledges, and Apache Kafka by default does not."
+    "These loads cover what the sustained ones do not."
+    " Rivven syncs to disk before it acknowledges, and Apache Kafka by default does not."
     " Both have TLS and SCRAM, and one node unless a row says otherwise."
     " Latency runs from producer to consumer, and CPU time is that of the broker."
 )
-LIMITS = {
-    "live": "A Produce is one pass, and a fetch at the tail needs no task. What remains on the one thread is"
-    " Python for each batch, a write to each partition's file, and TLS and a system call for each answer."
-    " Kafka spreads its work over threads. Less would take the pass in compiled code, or one file for many"
-    " partitions. A broker that answers sooner also gets more and smaller fetches, which use some of the"
-    " time saved. The clients need the same cores, and their lingering of up to 5 ms is in every delay. A"
-    " synced record waits for the end of the running commit round and for the next. Their write-back also"
-    " needs those cores. Where the loop is full, a round also waits for the GIL before and after its sync,"
-    " and then for the loop's iteration to end. Ending it sooner would leave fewer requests to share a sync.",
-    "commits": "Each commit is a request of its own on the general path, and eight consumers that wait leave"
-    " a sync few commits to share. The loop's core is full, and apart from the send and the loop itself no"
-    " function has more than a few per cent of it."
-    " It would take decoding, the gate and the answer in compiled code.",
-    "transactions": "A transaction is a Produce and a marker for each of its partitions, and several requests"
-    " to two coordinators. They take the general path, and each step waits for a commit round, which"
-    " Kafka does not have. It would take that path in compiled code.",
-    "sends": "A commit round waits for the producers of the round before, but each round still wakes a thread"
-    " and then the loop. That is the difference between the sides with and without syncs.",
-    "bulk": "Each batch is decompressed to check its records, as in Kafka. A large one goes to a thread for"
-    " that, so that the loop stays free. Rivven also pays for the write-back of what it syncs.",
-    "small requests": "A request with one batch shares the cost of its pass and its answer with no other."
-    " One thread runs all of them, and Kafka uses more than one core."
-    " It would take the whole request in compiled code, or `--processes` with free cores.",
-    "one record": "Nothing shares the cost of the request, and the broker's part is mostly Python."
-    " Only compiled code could shorten that.",
-    "produce": "The kernel copies each byte from the socket and into new pages of its cache, on the cores"
-    " that the client needs too. Replicas share one disk. It would take a machine for each node and the"
-    " client. The Java client's batches of 16 KiB also cost the interpreter's time for each."
-    " A synced topic also waits for its commit rounds, which a Kafka without syncs does not have.",
-    "fetch": "With TLS each byte is read, encrypted and copied into the socket; it would take TLS in the"
-    " kernel. Without TLS, the interpreter's time for each request and partition remains.",
-    "recompress": "Both brokers spend their time in the same C codecs. Only a lower level would cost less.",
-}
-"""What limits the live loads, and the work with these first words."""
 
 Found = Sequence[tuple[Load, Comparison]]
 
@@ -107,9 +68,6 @@ def write(report: Report, root: Path) -> None:
         _replace_figures(root / README, sustained_pages.headlines(sustained))
         _replace_figures(root / SIZING, sustained_pages.sizing(sustained))
     (root / RESULTS).write_text(f"{document(report, sustained)}\n{KEPT}{kept}")
-    (root / PLOT).unlink(missing_ok=True)
-    if curves := _curves(_found(report)):
-        (root / PLOT).write_text(plot("From producer to consumer: keyed records on 100 partitions", curves))
 
 
 def _replace_figures(page: Path, parts: Sequence[str]) -> None:
@@ -146,9 +104,6 @@ def document(report: Report, sustained: sustained_run.Run | None = None) -> str:
     """The generated part of `RESULTS.md`. It opens with the sustained loads, if they were measured."""
     found = _found(report)
     groups = {
-        "spread of the short turns": _with_runs(report, _first_spreads(found)),
-        "more beside Kafka": _with_runs(report, _other_figures(found))
-        + [f"![Delay against rate]({Path(PLOT).name})"] * bool(_curves(found)),
         "partitions without news": _widening(report),
         "beside a Kafka that syncs": _with_runs(report, _beside_synced_kafka(found)),
         "with encryption at rest": _with_runs(report, _encrypted(found)),
@@ -156,19 +111,20 @@ def document(report: Report, sustained: sustained_run.Run | None = None) -> str:
         "other Pythons": _with_runs(report, _other_pythons(found)),
         "requests on the fast path": _with_runs(report, _fast_paths(found)),
         "what shared the cores": _with_runs(report, _cores(found)),
-        "where Rivven's time goes": _limits(found),
         "notes": ["\n".join(f"- {note}" for note in report.notes)] if report.notes else [],
     }
-    opening = _first_screen(report)
+    opening = _short_turns(report)
     if sustained:
         groups = {"sustained loads": sustained_pages.details(sustained), "short turns": opening, **groups}
         opening = sustained_pages.headlines(sustained)
     sections = {group[0].upper() + group[1:]: texts for group, texts in groups.items() if texts}
     parts = ["# Measurements", *opening]
-    parts.append(" | ".join(map(_link, [*sections, "Method", "Single scenarios"])))
+    parts.append(
+        " | ".join(map(_link, [*sections, "Method", "Where Rivven's time goes", "Single scenarios"]))
+    )
     parts.append(
         f"`{report.command}` writes this page down to Method; edit only from there on."
-        " [results.json](results.json) has every turn, and the profiles."
+        " [results.json](results.json) has every short turn."
     )
     for heading, texts in sections.items():
         parts += [f"## {heading}", *texts]
@@ -189,13 +145,9 @@ def _measured_by(report: Report, parts: Iterable[tuple[str, str]]) -> str:
 
 
 def _with_runs(report: Report, parts: list[str]) -> list[str]:
-    """Adds the runs of the loads and the start-up figures that begin a row in these parts."""
+    """Adds the runs of the loads that begin a row in these parts."""
     text = "\n".join(parts)
     runs = [(load.title, each.run) for load, each in _found(report)]
-    for (case, unit), title in START_TITLES.items():
-        runs += [
-            (f"{title}, {unit}", row.run) for row in report.rows if (row.group, row.case) == (START, case)
-        ]
     shown = [(title, run) for title, run in runs if f"\n| {title}: " in text or f"\n| {title} |" in text]
     return [*parts, _measured_by(report, shown)] if shown else parts
 
@@ -212,8 +164,8 @@ def _link(heading: str) -> str:
     return f"[{heading}](#{anchor})"
 
 
-def _first_screen(report: Report) -> list[str]:
-    found, parts = _found(report), _with_runs(report, _headlines(report))
+def _short_turns(report: Report) -> list[str]:
+    found, parts = _found(report), _with_runs(report, _beside_kafka(report))
     if "kafka" in report.machine:
         parts.insert(0, LOADS_EXPLAINED)
     said = []
@@ -223,7 +175,7 @@ def _first_screen(report: Report) -> list[str]:
     if "kafka" in report.machine:
         clients = "The clients are {client}, and Kafka's Java client. Rivven's TLS ran on `{tls engine}`."
         said.append(clients.format_map(report.machine))
-    if any(_kafka_was_cold(load, each) for load, each in found if load.name in IN_SHORT):
+    if any(_kafka_was_cold(load, each) for load, each in found):
         said.append(
             "In [some rows](#what-shared-the-cores) Kafka still compiled its code, which flatters Rivven."
         )
@@ -232,16 +184,6 @@ def _first_screen(report: Report) -> list[str]:
 
 def _found(report: Report) -> Found:
     return [(load, report.comparisons[load.name]) for load in LOADS if load.name in report.comparisons]
-
-
-def _curves(found: Found) -> dict[str, list[Point]]:
-    curves: dict[str, list[Point]] = {}
-    for load, each in found:
-        if re.fullmatch(r"live-100x\d+", load.name) and KAFKA in each.samples:
-            for side in USUAL:
-                delays = (each.median(side, figure) / 1000 for figure in ("p50", "p99"))
-                curves.setdefault(_label(side), []).append(Point(load.traffic.rate, *delays))
-    return curves
 
 
 def _label(side: str) -> str:
@@ -256,47 +198,24 @@ def _title(load: Load, figure: str) -> str:
     return f"{load.title}: {FIGURE_NAMES[figure]}, {load.unit_of(figure)}"
 
 
-def _headlines(report: Report) -> list[str]:
-    """The figures of `IN_SHORT`, and the worst result of the whole run."""
+def _beside_kafka(report: Report) -> list[str]:
     parts = []
     if report.incomplete:
         parts.append(
             f"**This run is incomplete.** It lacks all or a part of `{' '.join(report.incomplete)}`."
         )
-    found = {load.name: (load, each) for load, each in _found(report) if KAFKA in each.samples}
+    found = [(load, each) for load, each in _found(report) if KAFKA in each.samples]
     if not found:
         return parts
-    rows = []
-    for load, each in (found[name] for name in IN_SHORT if name in found):
-        rows += [_row(load, each, figure) for figure in IN_SHORT[load.name]]
-        if each.device_limits:
-            limit = (
-                f"{number(median(each.device_limits))}; Rivven has {each.share_of_device(SYNCED):.2f} of it"
-            )
-            rows.append(
-                ["the device's own limit for those bytes in 12 growing files, MB/s", "", "", "", limit]
-            )
-    rows += _start_rows(report)
+    rows = [_row(load, each, figure) for load, each in found for figure in load.figures]
     legend = [
-        "In brackets is Rivven's figure divided by Kafka's. It is bold where Rivven is worse.",
-        *_fallen_behind([found[name] for name in IN_SHORT if name in found]),
-        *_worst_loss(list(found.values())),
+        "In brackets is Rivven's figure divided by Kafka's, and then the least and the greatest ratio of a"
+        " single round. It is bold where Rivven is worse.",
+        "Syncs do not concern a fetch, and Rivven always syncs offsets, so each of those is measured once.",
+        *_fallen_behind(found),
         "The figures are of {kafka}, and of Rivven on Python {python}.".format_map(report.machine),
     ]
-    parts += [table(["work", BETTER, *map(_label, USUAL)], rows)] if rows else []
-    return [*parts, "\n".join(legend)]
-
-
-def _start_rows(report: Report) -> list[list[str]]:
-    """A figure is shown only beside Kafka's. The broker has its defaults, so it syncs."""
-    values = {(row.broker, row.case): row.value for row in report.rows if row.group == START}
-    rows = []
-    for (case, unit), title in START_TITLES.items():
-        if (KAFKA, case) in values:
-            ours, theirs = values[RIVVEN, case], values[KAFKA, case]
-            cell = f"{number(ours)} ({marked(ours / theirs, 'cost')})"
-            rows.append([f"{title}, {unit}", "lower", number(theirs), "", cell])
-    return rows
+    return [*parts, table(["work", BETTER, *map(_label, USUAL), "rounds"], rows), "\n".join(legend)]
 
 
 def _fallen_behind(found: Found) -> Iterator[str]:
@@ -306,42 +225,23 @@ def _fallen_behind(found: Found) -> Iterator[str]:
             yield f"Kafka did not keep up in *{load.title}*, so those ratios say little."
 
 
-def _worst_loss(found: Found) -> Iterator[str]:
-    """Yields a sentence about the figure in which Rivven is furthest behind a Kafka without syncs."""
-    losses = [
-        (1 / ratio if figure == "rate" else ratio, load, each, side, figure)
-        for load, each in found
-        for side in each.samples
-        if side.startswith(RIVVEN)
-        for figure in load.figures
-        if is_worse(figure, ratio := each.ratio(side, KAFKA, figure))
-    ]
-    if losses:
-        factor, load, each, side, figure = max(losses, key=lambda loss: loss[0])
-        ours, theirs = (_figure(load, each, who, figure) for who in (side, KAFKA))
-        yield (
-            f"Rivven's worst result against Kafka is a factor of {factor:.2f}, in *{_title(load, figure)}*."
-            f" There, *{_label(side)}* has {ours}, and Kafka has {theirs}."
-        )
-
-
 def _better(figure: str) -> str:
     return "higher" if figure == "rate" else "lower"
 
 
-def _row(load: Load, each: Comparison, figure: str, *, spread: bool = False) -> list[str]:
-    cells = (_cell(load, each, side, figure, spread=spread) for side in USUAL)
-    return [_title(load, figure), _better(figure), *cells]
+def _row(load: Load, each: Comparison, figure: str) -> list[str]:
+    cells = (_cell(load, each, side, figure) for side in USUAL)
+    return [_title(load, figure), _better(figure), *cells, _rounds(each)]
 
 
-def _cell(load: Load, each: Comparison, side: str, figure: str, *, spread: bool) -> str:
+def _cell(load: Load, each: Comparison, side: str, figure: str) -> str:
     if side not in each.samples:
         return ""
     value = _figure(load, each, side, figure)
     if side == KAFKA:
         return value
-    rounds = f"; {_spread(each, side, KAFKA, figure)}" if spread else ""
-    return f"{value} ({marked(each.ratio(side, KAFKA, figure), figure)}{rounds})"
+    ratio = marked(each.ratio(side, KAFKA, figure), figure)
+    return f"{value} ({ratio}; {_spread(each, side, KAFKA, figure)})"
 
 
 def _spread(each: Comparison, side: str, peer: str, figure: str) -> str:
@@ -356,36 +256,6 @@ def _ratio_with_spread(each: Comparison, side: str, peer: str, figure: str) -> s
 
 def _rounds(each: Comparison) -> str:
     return str(max(map(len, each.samples.values())))
-
-
-def _first_spreads(found: Found) -> list[str]:
-    def cell(each: Comparison, side: str, figure: str) -> str:
-        return _ratio_with_spread(each, side, KAFKA, figure) if side in each.samples else ""
-
-    rows = [
-        [_title(load, figure), cell(each, RIVVEN, figure), cell(each, SYNCED, figure), _rounds(each)]
-        for load, each in found
-        if KAFKA in each.samples
-        for figure in IN_SHORT.get(load.name, ())
-    ]
-    said = "After each ratio to Kafka come the least and the greatest of a single round."
-    return [said, table(["work", _label(RIVVEN), _label(SYNCED), "rounds"], rows)] if rows else []
-
-
-def _other_figures(found: Found) -> list[str]:
-    rows = [
-        [*_row(load, each, figure, spread=True), _rounds(each)]
-        for load, each in found
-        if KAFKA in each.samples
-        for figure in load.figures
-        if figure not in IN_SHORT.get(load.name, ())
-    ]
-    said = (
-        "These are the other figures of the short turns. After each ratio come the least and the greatest"
-        " of a single round. Syncs do not concern a fetch, and Rivven always syncs offsets, so each of those"
-        " is measured once."
-    )
-    return [said, table(["work", BETTER, *map(_label, USUAL), "rounds"], rows)] if rows else []
 
 
 def _beside_synced_kafka(found: Found) -> list[str]:
@@ -488,11 +358,3 @@ def _other_pythons(found: Found) -> list[str]:
     ]
     head = ["work", "of", "figure", "Rivven's as a multiple of that", "ratio to Kafka without syncs"]
     return [table(head, rows)] if rows else []
-
-
-def _limits(found: Found) -> list[str]:
-    kinds = {"live" if load.traffic else load.title for load, _ in found}
-    limits = [
-        f"- **{kind}:** {text}" for kind, text in LIMITS.items() if any(k.startswith(kind) for k in kinds)
-    ]
-    return ["\n".join(limits)] if limits else []

@@ -79,6 +79,8 @@ class Load:
     prepared: Callable[[Bench, float], AbstractContextManager[TakeTurn]]
     sides: tuple[str, ...] = (KAFKA, RIVVEN, KAFKA_SYNCED)
     nodes: int = 1
+    limited: bool = False
+    """Whether the clients set the rate, so that all brokers that keep up have the same throughput."""
 
 
 @contextmanager
@@ -326,11 +328,18 @@ LOADS = (
         "20,000 records/s with retention",
         _unprepared(partial(_steady, 20_000, 16)),
         (KAFKA, RIVVEN, KAFKA_SYNCED, TWO_PROCESSES),
+        limited=True,
     ),
-    Load("many", "50 producers and 50 consumers", _unprepared(_many)),
+    Load("many", "50 producers and 50 consumers", _unprepared(_many), limited=True),
     Load("backlog", "cold backlog of one-record batches", _backlog, (KAFKA, RIVVEN)),
-    Load("compacted", "100,000 updates/s, compacted", _unprepared(_compacted)),
+    Load("compacted", "100,000 updates/s, compacted", _unprepared(_compacted), limited=True),
     Load("latency", "one record at a time", _unprepared(_latency)),
-    Load("replicas", "2,000 records/s on three nodes", _unprepared(partial(_steady, 2000, 6)), nodes=3),
+    Load(
+        "replicas",
+        "2,000 records/s on three nodes",
+        _unprepared(partial(_steady, 2000, 6)),
+        nodes=3,
+        limited=True,
+    ),
 )
 BY_NAME = {load.name: load for load in LOADS}

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import math
+from collections import Counter
 from collections.abc import Iterator, Sequence
 from dataclasses import replace
 from statistics import median
@@ -32,12 +34,12 @@ FIGURES = {
     "idle_memory": "idle memory, MB",
 }
 SIDES = (RIVVEN, KAFKA, KAFKA_SYNCED, TWO_PROCESSES)
-COMPARED = ("rate", "p50", "p99", "cost", "memory", "start", "idle_memory")
 TITLES = {**{name: load.title for name, load in BY_NAME.items()}, START: "start-up"}
 HEADLINES = (
     ("flat", "rate"),
     ("flat_large", "rate"),
     ("flat_replicas", "rate"),
+    ("drain", "rate"),
     ("backlog", "rate"),
     ("steady", "p99"),
     ("compacted", "p99"),
@@ -47,12 +49,23 @@ HEADLINES = (
 )
 """The README's rows, by load and figure. Rivven's worst result is added to them."""
 KINDS = {
-    "rate": "throughput",
-    "p99": "latency",
-    "cost": "CPU time",
-    "memory": "memory",
-    "start": "start-up time",
+    "throughput": ("rate",),
+    "latency": ("p50", "p99"),
+    "CPU time": ("cost",),
+    "memory": ("memory", "idle_memory"),
+    "start-up time": ("start",),
 }
+"""What the README's sentences judge, and by which figures."""
+COMPARED = [figure for figures in KINDS.values() for figure in figures]
+PEERS = {
+    KAFKA: "Kafka with its default of no syncs",
+    KAFKA_SYNCED: "a Kafka that also syncs before each acknowledgement",
+}
+AHEAD, LEVEL, BEHIND = "ahead", "level", "behind"
+JUDGED = (
+    "These sentences judge all sustained loads, and the table shows some of them."
+    " Throughput counts only where no rate limit is set, and latency counts as behind if p50 or p99 is."
+)
 KEPT_UP_PERCENT, QUEUED_MS = 95, 1000
 """A broker has fallen behind if it took less of the offered rate, or if records waited that long."""
 FELL_BEHIND = "fell behind the offered rate"
@@ -64,36 +77,28 @@ TUNING = {
     ("flat", TWO_PROCESSES): "the defaults, and `--processes 2` at the broker",
 }
 """The rows of the tuning guide, by load and side."""
-BASELINE = "947db6ea1"
-"""0.9.0."""
-TARGETS = (
-    ("flat", "rate", BASELINE, 1.2),
-    ("flat", "cost", BASELINE, 0.9),
-    ("steady", "cost", BASELINE, 0.92),
-    ("flat_one", "rate", BASELINE, 1.0),
-    ("compacted", "disk_growth", None, 1.1),
-    ("backlog", "read", None, 1.3),
-)
-"""The load, the figure, the side that it is divided by, and the bound: a lower one for a throughput."""
 SETTING = (
     "Rivven runs as `rivven setup` configures it: with TLS, SCRAM, encryption at rest, and a sync before each"
-    " acknowledgement. Kafka has TLS and SCRAM, and runs with its default of no syncs, and with"
-    " `flush.messages=1`. The clients are Kafka's own performance tools, on the same machine."
+    " acknowledgement. It uses the compiled package, `rivven-raft`. Kafka has TLS and SCRAM, and its synced"
+    " side has `flush.messages=1`. The clients are Kafka's own performance tools, on the same machine."
 )
 
 
 def headlines(run: Run) -> list[str]:
     shown = [row for row in HEADLINES if _lead(run, KAFKA, *row)]
-    worst = _worst_result(run)
+    worst = _worst_result(run, KAFKA)
     if worst is not None and worst not in shown:
+        if worst[0] == "backlog":  # One row is enough for so rare a load.
+            shown = [row for row in shown if row[0] != "backlog"]
         shown.append(worst)
     rows = [_headline(name, run.loads[name], figure) for name, figure in shown]
     legend = [SETTING]
-    if cold := [name for name in dict(shown) if run.loads[name].is_cold(KAFKA)]:
+    if cold := [name for name, measured in _loads(run) if any(map(measured.is_cold, PEERS))]:
         titles = "; ".join(f"*{TITLES[name]}*" for name in cold)
         legend.append(f"Kafka's JIT compiler was still at work, which flatters Rivven, in: {titles}.")
     return [
-        " ".join(_summary(run, shown, worst)),
+        *filter(None, (" ".join(_summary(run, peer)) for peer in PEERS)),
+        JUDGED,
         "In brackets is Rivven's figure divided by that Kafka's. It is bold where Rivven is worse.",
         table(["load", "better is", RIVVEN, KAFKA, KAFKA_SYNCED], rows),
         "\n".join([*legend, *_provenance(run)]),
@@ -101,7 +106,7 @@ def headlines(run: Run) -> list[str]:
 
 
 def details(run: Run, *, with_commits: bool = False) -> list[str]:
-    """Without `with_commits`, another commit that was measured appears only in the targets."""
+    """Another commit that was measured appears only `with_commits`."""
     parts = [
         f"Measured by {run_of('python -m benches.sustained', run.machine)}.",
         "A figure is the median of its rounds, with the least and the greatest in brackets."
@@ -109,8 +114,6 @@ def details(run: Run, *, with_commits: bool = False) -> list[str]:
         " [Benchmarks](../docs/internals/benchmarks.md#sustained-loads) has the method,"
         " and [sustained.json](sustained.json) every turn.",
     ]
-    if targets := list(_targets(run)):
-        parts.append(table(["figure", "measured", "target"], targets))
     for name, measured in _loads(run):
         turns = {side: each for side, each in measured.turns.items() if with_commits or side in SIDES}
         shown = replace(measured, turns=turns)
@@ -193,35 +196,61 @@ def _lead(run: Run, peer: str, name: str, figure: str) -> float | None:
     return ratio if figure == "rate" or ratio is None else 1 / ratio
 
 
-def _worst_result(run: Run) -> tuple[str, str] | None:
+def _worst_result(run: Run, peer: str) -> tuple[str, str] | None:
     """Of all loads, also those with a busy JIT: a warmer Kafka would only be further ahead."""
     leads = [
         (lead, name, figure)
         for name, _ in _loads(run)
         for figure in COMPARED
-        if (lead := _lead(run, KAFKA, name, figure)) and lead < 1
+        if (lead := _lead(run, peer, name, figure)) and _standing(run.loads[name], peer, figure) == BEHIND
     ]
     return min(leads)[1:] if leads else None
 
 
-def _summary(run: Run, shown: Sequence[tuple[str, str]], worst: tuple[str, str] | None) -> Iterator[str]:
-    """Where Rivven is ahead of Kafka and where it is behind, by the rows of the table."""
-    verdicts: dict[str, list[str]] = {"ahead of Kafka in": [], "behind in": [], "mixed in": []}
-    for figure, kind in KINDS.items():
-        if ahead := {_lead(run, KAFKA, name, each) >= 1 for name, each in shown if each == figure}:
-            verdict = "mixed in" if len(ahead) > 1 else "ahead of Kafka in" if True in ahead else "behind in"
-            verdicts[verdict].append(kind)
-    said = "; ".join(f"{verdict} {_listed(kinds)}" for verdict, kinds in verdicts.items() if kinds)
-    if worst is not None:
-        said += f", and at worst behind by a factor of {1 / _lead(run, KAFKA, *worst):.1f}"
-        said += f", in {FIGURES[worst[1]].partition(',')[0]}"
-    if said:
-        yield f"Rivven is {said}."
-    if leads := [lead for row in shown if (lead := _lead(run, KAFKA_SYNCED, *row))]:
-        yield (
-            "Against a Kafka that also syncs before each acknowledgement, it is ahead in"
-            f" {sum(lead > 1 for lead in leads)} of the {len(leads)} rows below that have both."
-        )
+def _standing(measured: Measured, peer: str, figure: str) -> str | None:
+    """It agrees with the ratio as it is shown. A latency below a millisecond has no ratio, but counts."""
+    ours, theirs = measured.median(RIVVEN, figure), measured.median(peer, figure)
+    if ours is None or theirs is None:
+        return None
+    if ours == theirs:
+        return LEVEL
+    ratio = round(ours / theirs, 2) if theirs else math.inf
+    return LEVEL if ratio == 1 else BEHIND if is_worse(figure, ratio) else AHEAD
+
+
+def _standings(run: Run, peer: str, figures: Sequence[str]) -> Counter[str]:
+    """The number of loads in which Rivven is ahead, level and behind."""
+    counts: Counter[str] = Counter()
+    for name, measured in _loads(run):
+        if "rate" in figures and name in BY_NAME and BY_NAME[name].limited:
+            continue
+        found = {_standing(measured, peer, figure) for figure in figures}
+        if standing := next((each for each in (BEHIND, AHEAD, LEVEL) if each in found), None):
+            counts[standing] += 1
+    return counts
+
+
+def _summary(run: Run, peer: str) -> Iterator[str]:
+    """Where Rivven is ahead of a peer and where it is behind, under all loads."""
+    kinds = {kind: counts for kind, figures in KINDS.items() if (counts := _standings(run, peer, figures))}
+    if not kinds:
+        return
+    clauses = []
+    for standing in (AHEAD, LEVEL, BEHIND):
+        if always := [kind for kind, counts in kinds.items() if set(counts) == {standing}]:
+            clauses.append(f"{standing} in {_listed(always)}")
+    said = f"Against {PEERS[peer]}, "
+    yield said + (f"Rivven is {', but '.join(clauses)}." if clauses else "Rivven has mixed results.")
+    for kind, counts in kinds.items():
+        if len(counts) > 1:
+            (usual, most), *others = counts.most_common()
+            parts = [f"{usual} in {most} of {counts.total()} loads"]
+            parts += [f"{standing} in {count}" for standing, count in others]
+            yield f"In {kind}, it is {_listed(parts)}."
+    if worst := _worst_result(run, peer):
+        name, figure = worst
+        ratio, what = run.loads[name].ratio(RIVVEN, peer, figure), FIGURES[figure].partition(",")[0]
+        yield f"Its worst result is {ratio:.2f} times that Kafka's {what}, in *{TITLES[name]}*."
 
 
 def _listed(words: Sequence[str]) -> str:
@@ -245,23 +274,9 @@ def _provenance(run: Run) -> Iterator[str]:
         each = "; ".join(f"{length} for `{' '.join(names)}`" for length, names in lengths.items())
         yield f"They are medians, with the brokers run alternately: {each}."
     if any(each.rounds < ROUNDS or each.seconds < SECONDS for name, each in _loads(run) if name != START):
-        yield f"A full run has {ROUNDS} x {SECONDS} s."
+        yield f"This run was shorter than that of `make bench`, which has {ROUNDS} x {SECONDS} s."
     if lacking := run.lacking(TITLES):
         yield f"**This run is incomplete.** It lacks all or a part of `{' '.join(lacking)}`."
-
-
-def _targets(run: Run) -> Iterator[list[str]]:
-    for name, figure, peer, bound in TARGETS:
-        if name not in run.loads:
-            continue
-        measured, title = run.loads[name], f"`{name}`: {FIGURES[figure]}"
-        if peer:
-            value, title = measured.ratio(RIVVEN, peer, figure), f"{title}, as a multiple of {peer}"
-        else:
-            value = measured.median(RIVVEN, figure)
-        if value is not None:
-            target = f"{'>=' if figure == 'rate' else '<='} {bound}"
-            yield [title, number(value), target + ", **missed**" * is_worse(figure, value / bound)]
 
 
 def _all_figures(measured: Measured) -> str:

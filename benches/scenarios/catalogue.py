@@ -182,9 +182,9 @@ class Scenarios:
         postgres.measure(self._report, self._directory / "postgres")
 
     def fail_over(self) -> None:
-        """An idle cluster, and how soon it replaces a killed node."""
+        """How soon a cluster replaces a killed node."""
         if self._can_cluster():
-            replication.fail_over(self._report, self._directory / "fail-over", self._seconds)
+            replication.fail_over(self._report, self._directory / "fail-over")
 
     def device_limit(self) -> None:
         """What the device can sync for Java's producer of large batches, without a broker."""

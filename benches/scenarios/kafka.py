@@ -25,7 +25,7 @@ from benches.harness.comparisons import (
     Comparison,
     Sample,
 )
-from benches.harness.loads import IN_SHORT, WARMING, Load, Turn
+from benches.harness.loads import APPLICATIONS, WARMING, Load, Turn
 from benches.harness.profiles import ALONE, LIBRARIES, WITH_CALLEES, busiest, profiled, python_stacks
 from benches.harness.report import Report, number
 from benches.harness.sides import Side, kafka_side, rivven_side
@@ -34,8 +34,8 @@ from benches.scenarios import device_limit
 SECONDS = 0.5
 FIRST_WARM_UP_S = {1: 80, 3: 140}
 """At most so long for each second of a turn, before all loads, by nodes."""
-LONG_WARM_UP_S, WARM_UP_S = {1: 60, 3: 160}, {1: 16, 3: 60}
-"""The same before each load of `IN_SHORT`, and before each other load."""
+LONG_WARM_UP_S, WARM_UP_S = 60, {1: 16, 3: 60}
+"""The same before each of the `APPLICATIONS`, and before each other load."""
 RESTFUL_TURNS = 2
 """The compiler works in bursts, so it has to rest for so many turns in a row."""
 PROFILE_S, PROFILE_FUNCTIONS = 3, 30
@@ -53,7 +53,7 @@ class Turns:
     other_python: Candidate | None = None
     seconds: float = SECONDS
     rounds: int | None = None
-    profile_all: bool = False
+    with_profiles: bool = False
 
     def measure(self, loads: Sequence[Load]) -> None:
         """A load that fails is marked as lacking, and the others still run."""
@@ -78,7 +78,7 @@ class Turns:
                     ]
                     self._warm_up(turns, size, FIRST_WARM_UP_S[size])
             # Shorter turns go first, and so warm Kafka up further for the long ones.
-            for load in sorted(loads, key=lambda load: (load.name not in IN_SHORT, load.stretch)):
+            for load in sorted(loads, key=lambda load: (load not in APPLICATIONS, load.stretch)):
                 with self.attempt(load.name):
                     self.report.compared(self._compare(load, brokers))
 
@@ -104,7 +104,7 @@ class Turns:
     def _compare(self, load: Load, brokers: Mapping[str, Side]) -> Comparison:
         """A load may check its work as it ends, so its figures count only after that."""
         sides = self._sides(load, brokers)
-        warm_up_s = (LONG_WARM_UP_S if load.name in IN_SHORT else WARM_UP_S)[load.nodes]
+        warm_up_s = LONG_WARM_UP_S if load in APPLICATIONS else WARM_UP_S[load.nodes]
         with ExitStack() as stack:
             turns = {
                 name: stack.enter_context(load.on(side, name, self.seconds)) for name, side in sides.items()
@@ -116,17 +116,10 @@ class Turns:
                     turn()
             found = self._take_rounds(load, sides, turns)
             _print(load, found)
-            for name in self._profiled(load, turns):
-                found.profiles[name] = self.profile(sides[name], turns[name])
-                for kind, shares in found.profiles[name].items() if self.profile_all else ():
+            for name in (name for name in turns if self.with_profiles and name.startswith(RIVVEN)):
+                for kind, shares in self.profile(sides[name], turns[name]).items():
                     print(f"{name}; % {kind}:", *(f"{n:6.1f} {f}" for f, n in shares.items()), sep="\n")
         return found
-
-    def _profiled(self, load: Load, turns: Mapping[str, Turn]) -> list[str]:
-        """A run beside Kafka can become the results, which have a profile of each of our sides."""
-        if self.profile_all:
-            return [name for name in turns if name.startswith(RIVVEN)]
-        return load.our_sides if self.with_kafka else []
 
     def _take_rounds(self, load: Load, sides: Mapping[str, Side], turns: Mapping[str, Turn]) -> Comparison:
         found = Comparison(load.name, {name: [] for name in turns})

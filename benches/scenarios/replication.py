@@ -1,4 +1,4 @@
-"""Three nodes with three replicas: at rest, when one is killed, and with 10,000 partitions."""
+"""Three nodes with three replicas: when one is killed, and with 10,000 partitions."""
 
 from __future__ import annotations
 
@@ -49,9 +49,8 @@ class Candidate(NamedTuple):
         return found.p50 / 1000, found.p99 / 1000
 
 
-def fail_over(report: Report, directory: Path, seconds: float) -> None:
+def fail_over(report: Report, directory: Path) -> None:
     with rivven_nodes(directory) as (nodes, _):
-        _idle(report, GROUP, nodes, seconds)
         _fail_over(report, nodes, 2)
 
 

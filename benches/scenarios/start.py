@@ -1,6 +1,6 @@
 """The time from the start of a process to its first record, and its memory at rest, beside Apache Kafka.
 
-The method is in RESULTS.md.
+docs/internals/benchmarks.md has the method.
 """
 
 from __future__ import annotations
@@ -17,7 +17,6 @@ from benches.harness import measures
 from benches.harness.checkouts import Candidate
 from benches.harness.comparisons import KAFKA
 from benches.harness.report import Report
-from benches.harness.results import FIRST_RECORD, IDLE_MEMORY, START
 from benches.harness.sides import apache_kafka
 from tests.conformance.client import Client, batch
 from tests.conformance.wire import Closed, Refused
@@ -27,6 +26,8 @@ from tests.shipped.connection import Connection
 from tests.shipped.pki import make_pki
 from tests.shipped.waiting import until
 
+START, FIRST_RECORD, IDLE_MEMORY = "start", ("to the first accepted produce", "s"), ("idle memory", "MB")
+"""The group, and the cases with their units."""
 ROUNDS = 5
 TOPIC = "first"
 RETRY_SECONDS, START_SECONDS_MAX = 0.01, 60

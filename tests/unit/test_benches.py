@@ -15,7 +15,6 @@ from contextlib import contextmanager, nullcontext
 from dataclasses import replace
 from itertools import count
 from pathlib import Path
-from xml.etree import ElementTree
 
 import pytest
 
@@ -37,20 +36,20 @@ from benches.harness.comparisons import (
 )
 from benches.harness.kafka_tools import Consumed, Produced, parse
 from benches.harness.loads import (
+    APPLICATIONS,
     BEFORE_PACING,
     DEFAULT_LOADS,
-    IN_SHORT,
     LAP_TURNS,
     LOADS,
     NARROW,
     Turn,
     select,
 )
-from benches.harness.profiles import ALONE, LIBRARIES, LOOP, WITH_CALLEES, busiest
+from benches.harness.profiles import LOOP, busiest
 from benches.harness.report import Report, run_of
 from benches.harness.sides import Side
 from benches.harness.sustained_loads import BY_NAME, START
-from benches.harness.sustained_pages import BASELINE, FIGURES, details
+from benches.harness.sustained_pages import FIGURES, details
 from benches.scenarios import cloud, endurance, kafka, sustained
 from tests.architecture.wording import avoided
 from tools.site_links import anchors
@@ -58,6 +57,7 @@ from tools.site_links import anchors
 pytestmark = pytest.mark.medium
 
 PAGES = (results.README, results.RESULTS, results.SIZING)
+BESIDE = "0123abcde"
 
 
 def test_benchmark_calls_a_change_slower_or_faster_only_if_nine_of_ten_pairs_agree() -> None:
@@ -72,18 +72,17 @@ def test_benchmark_rows_are_selected_by_whole_words() -> None:
         select(["fetch", "park"])
 
 
-def test_quick_benchmark_covers_each_kind_of_load_and_the_first_table() -> None:
+def test_quick_benchmark_covers_each_kind_of_load_and_the_applications() -> None:
     quick = select(ROWS)
     kinds = [{load.title.split(",")[0] for load in loads if not load.traffic} for loads in (quick, LOADS)]
     assert kinds[0] == kinds[1]
     assert all(load in quick for load in select(["live-1000x5000", "live-1000x200"]))
-    assert all(
-        load in quick for load in select(list(IN_SHORT)) if load.nodes == 1 and "fetch" not in load.name
-    )
+    assert all(load in quick for load in APPLICATIONS)
 
 
-def test_default_benchmark_run_has_the_rows_of_the_first_table() -> None:
-    assert set(IN_SHORT) <= {load.name for load in DEFAULT_LOADS}
+def test_default_benchmark_run_has_the_offset_commits_and_no_load_of_the_cloud_volume_twice() -> None:
+    assert "commits-8" in {load.name for load in DEFAULT_LOADS}
+    assert not any(load in DEFAULT_LOADS for load in cloud.ROWS)
 
 
 def test_benchmark_target_is_met_by_a_lower_cost_or_a_higher_rate() -> None:
@@ -139,18 +138,16 @@ def whole_run() -> Report:
     """Without syncs Rivven takes half of Kafka's time, and with them twice that time."""
     report = Report("make bench")
     report.machine |= {"kafka": "Kafka 4", "tls engine": "rustls"}
-    profile = {kind: {"append (log.py)": 40.0} for kind in (LIBRARIES, WITH_CALLEES, ALONE)}
     for load in LOADS:
         times = {side: {KAFKA: 2, RIVVEN: 1, KAFKA_SYNCED: 16}.get(side, 4) for side in load.sides}
-        times |= {"Python 3.13": 0.5} if load.on_other_python else {}
+        times |= {f"Python 3.13{SYNCS}": 0.5} if load.on_other_python else {}
         samples = {
             side: [Sample(wall=1, broker=time, work=1e4, rate=400 / time, p50=1e3 * time, p99=3e3 * time)] * 3
             for side, time in times.items()
         }
-        report.compared(Comparison(load.name, samples, {RIVVEN: profile, SYNCED: profile}))
+        report.compared(Comparison(load.name, samples))
     report.add("start", "Rivven", "to the first accepted produce", 0.4, "s")
     report.add("start", "Rivven", "idle memory", 81, "MB")
-    report.add("start", "Kafka", "to the first accepted produce", 0.2, "s")
     report.add("start", "Kafka", "idle memory", 324, "MB")
     return report
 
@@ -159,31 +156,20 @@ def test_benchmark_summary_compares_with_kafka_without_fsync_and_highlights_wors
     page = written(whole_run(), root)
     screen = first_screen(root)
     assert (
-        "| 100 partitions, 5,000 records/s: latency, ms p50 | lower | 2.00 | 1.00 (0.50) | 4.00 (**2.00**) |"
+        "5,000 records/s: latency, ms p50 | lower | 2.00 | 1.00 (0.50; 0.50 to 0.50) | 4.00 (**2.00**; "
         in screen
     )
-    assert "| produce, Java: throughput, MB/s | higher | 200 | 400 (2.00) | 100 (**0.50**) |" in screen
-    assert "records/s, three replicas: CPU time, µs/record | lower | 200 | 100 (0.50; 0.50 to 0.50) |" in page
-    assert "5,000 records/s: latency, ms p99 | lower | 6.00 | 3.00 (0.50) | 12.00 (**2.00**) |" in screen
-    assert "| from the start to the first record, s | lower | 0.20 |  | 0.40 (**2.00**) |" in screen
-    assert "| idle memory, MB | lower | 324 |  | 81.00 (0.25) |" in screen
-    assert "three replicas: latency, ms p50 | lower |" in page and "three replicas: latency" not in screen
+    assert (
+        "| produce, Java: throughput, MB/s | higher | 200 | 400 (2.00; 2.00 to 2.00) | 100 (**0.50**; "
+        in screen
+    )
+    assert "throughput, commits/s | higher | 200 |  | 100 (**0.50**; 0.50 to 0.50) | 3 |" in screen
     assert f"Rivven on Python {platform.python_version()}." in screen
     assert "Kafka, synced" not in screen and "| idle memory | Rivven | 81.00 |" in page
     synced = page.partition("## Beside a Kafka that syncs")[2].partition("##")[0]
     assert "| produce, Java: throughput, MB/s | higher | 25.00 | above | 4.00 (" in synced
-    assert "| Python 3.13, no sync | 0.50 | 2.00 (2.00 to 2.00) | 0.25 (" in page
+    assert "µs/commit | Python 3.13, synced | 50.00 | 8.00 (8.00 to 8.00) | 0.25 (" in page
     assert "incomplete" not in page and not avoided(page)
-    drawn = ElementTree.parse(root / results.PLOT).getroot()
-    assert {"200", "20,000", "Kafka, no sync: p50", "Rivven, synced: p99"} <= set(drawn.itertext())
-
-
-def test_first_table_names_the_worst_loss_also_of_a_load_that_it_does_not_list(root: Path) -> None:
-    report = whole_run()
-    report.comparisons["replicas-produce"].samples[SYNCED] = [Sample(wall=1, broker=2, work=1e4, rate=40)] * 3
-    written(report, root)
-    loss = "factor of 5.00, in *produce, librdkafka, three replicas: throughput, MB/s*"
-    assert loss in first_screen(root)
 
 
 def test_benchmark_ratio_is_the_quotient_of_the_figures_in_its_row(root: Path) -> None:
@@ -212,7 +198,7 @@ def test_benchmark_fast_path_share_counts_only_the_requests_of_the_turn(root: Pa
     assert "| 100 partitions, 5,000 records/s | Rivven, synced |  | 90 |" in written(report, root)
 
 
-def test_benchmark_page_shows_each_figure_once_and_opens_with_one_screen(root: Path) -> None:
+def test_benchmark_page_shows_each_figure_once(root: Path) -> None:
     report, figures = whole_run(), count(100_003, 7)
     for each in report.comparisons.values():
         for side in each.samples:
@@ -221,24 +207,14 @@ def test_benchmark_page_shows_each_figure_once_and_opens_with_one_screen(root: P
     cells = Counter(re.findall(r"\| (10\d,\d{3}) ", page))
     rates = sum(len(report.comparisons[load.name].samples) for load in LOADS if "rate" in load.figures)
     assert len(cells) == rates and set(cells.values()) == {1}
-    screen = page.partition("\n## ")[0]
-    assert all(f"| {load.title}: " in screen for load in select(list(IN_SHORT)))
-    assert len(screen.splitlines()) <= 40
     assert set(re.findall(r"\]\(#([^)]+)\)", page)) <= anchors(root / results.RESULTS)
 
 
-def test_first_table_shows_the_share_of_the_devices_limit_that_javas_batches_reach(root: Path) -> None:
-    report = whole_run()
-    report.comparisons["java-default-produce"].device_limits = [90, 130, 140]
-    written(report, root)
-    assert "growing files, MB/s |  |  |  | 130; Rivven has 0.77 of it |" in first_screen(root)
-
-
-def test_first_table_shows_a_start_only_beside_that_of_kafka(root: Path) -> None:
-    report = whole_run()
-    report.rows = [row for row in report.rows if row.broker != KAFKA]
-    assert "| idle memory | Rivven | 81.00 |" in written(report, root)
-    assert "| idle memory" not in first_screen(root)
+def test_benchmark_page_opens_with_one_screen_and_names_one_worst_result_for_each_kafka(root: Path) -> None:
+    sustained_results().save(root)
+    page = written(whole_run(), root)
+    assert len(first_screen(root).splitlines()) <= 40
+    assert page.count("worst result") == first_screen(root).count("worst result") == 2
 
 
 def test_benchmark_page_says_where_kafka_was_not_warm(root: Path) -> None:
@@ -266,45 +242,36 @@ def test_benchmark_gives_all_sides_equal_turns_and_keeps_no_row_whose_check_fail
     for name in ("rivven_side", "kafka_side"):
         monkeypatch.setattr(kafka, name, lambda *_: nullcontext(Side("a broker", [], {}, ("ssl",))))
     monkeypatch.setattr(kafka, "WARMING", {1: []})
-    monkeypatch.setattr(kafka.Turns, "profile", lambda *_: {})
     [live] = select(["live-100x5000"])
     sound = replace(live, prepared=lambda *_: nullcontext(turn))
     failing = replace(sound, name="failing", stretch=1, prepared=losing_records)
     kafka.Turns(report := Report("make bench"), tmp_path).measure([failing, sound])
     assert stretches.count(LAP_TURNS) == live.rounds * len(live.sides) and set(stretches) == {1, LAP_TURNS}
     assert list(report.comparisons) == [live.name] and report.incomplete == ["failing"]
-    assert list(report.comparisons[live.name].profiles) == [RIVVEN, SYNCED]
 
 
 def test_benchmark_manual_names_the_python_of_the_image() -> None:
     assert f"make bench PYTHON=python{image_python()} " in (ROOT / "docs/internals/benchmarks.md").read_text()
 
 
-def test_benchmark_page_leaves_other_commits_to_the_targets_of_the_sustained_loads(root: Path) -> None:
+def test_benchmark_page_leaves_out_other_commits_whose_ratios_a_run_prints(root: Path) -> None:
     report, run = whole_run(), sustained_results()
     report.comparisons["web-20"].samples[BEFORE_PACING + SYNCS] = [
         Sample(wall=1, broker=8, work=1, rate=1)
     ] * 3
     run.save(root)
     page = written(report, root)
-    assert BEFORE_PACING not in page
-    assert {"as a multiple of" in line for line in page.splitlines() if BASELINE in line} == {True}
-    assert f"| Rivven / {BASELINE} |" in "".join(details(run, with_commits=True))
+    assert BEFORE_PACING not in page and BESIDE not in page
+    printed = "".join(details(run, with_commits=True))
+    assert f"| Rivven / {BESIDE} |" in printed and "| 1.50 | **0.75** | 1.00 |" in printed
 
 
-def test_benchmark_page_has_the_spreads_of_its_first_table_and_leaves_profiles_to_the_saved_run(
-    root: Path,
-) -> None:
+def test_benchmark_page_says_what_partitions_without_news_cost(root: Path) -> None:
     report = whole_run()
     for sample in report.comparisons[NARROW].samples[RIVVEN]:
         sample.broker = 0.5
     page = written(report, root)
-    assert "5,000 records/s: latency, ms p50 | 0.50 (0.50 to 0.50) | 2.00 (2.00 to 2.00) | 3 |" in page
-    assert "throughput, commits/s |  | 0.50 (0.50 to 0.50) | 3 |" in page
     assert "2.00 times the processor time of 10 partitions without syncs, and 1.00 times with them" in page
-    assert "`append`" not in page
-    assert list(results.read(root).comparisons["live-100x5000"].profiles) == [RIVVEN, SYNCED]
-    assert "- **live:**" in page
 
 
 def test_benchmark_results_for_cloud_disks_are_marked_as_modelled(
@@ -351,7 +318,6 @@ def test_saved_benchmark_results_regenerate_the_same_pages_and_can_be_updated_wi
     saved.add("start", "Rivven", "idle memory", 79, "MB")
     page = written(saved, root)
     assert "81.00" not in page and "| Rivven | 79.00 | MB |" in page
-    assert "| idle memory, MB | lower | 324 |  | 79.00 (0.24) |" in page
 
 
 @pytest.mark.skipif(sys.platform != "linux", reason="it reads /proc")
@@ -384,7 +350,7 @@ def test_benchmark_table_names_the_runs_of_its_own_rows(root: Path) -> None:
     sections = dict(part.split("\n", 1) for part in page.split("\n## "))
     first, usual = sections["# Measurements"], f"Measured by {run_of(saved.command, saved.machine)}"
     assert "a replaced run" not in page
-    assert usual in first and "producers that wait*, *idle memory, MB*: another run." in first
+    assert usual in first and "producers that wait*: another run." in first
     assert usual in sections["Start"] and "- *idle memory*: another run." in sections["Start"]
     assert f"{usual}." in sections["With encryption at rest"]
     assert "Measured by another run." in sections["Growth"]
@@ -417,8 +383,10 @@ def sustained_results() -> sustained_run.Run:
     run = sustained_run.Run(Report("").machine | facts)
     for name in sustained.ROWS:
         run.loads[name] = sustained_run.Measured(60, 3, {})
-        sides = (KAFKA, RIVVEN) if name == START else (*BY_NAME[name].sides, BASELINE)
-        figures = ("start", "idle_memory") if name == START else set(FIGURES) - {"kept_up"}
+        sides = (KAFKA, RIVVEN) if name == START else (*BY_NAME[name].sides, BESIDE)
+        figures = (
+            ("start", "idle_memory") if name == START else set(FIGURES) - {"kept_up", "start", "idle_memory"}
+        )
         for side in sides:
             value = {KAFKA: 2, KAFKA_SYNCED: 4}.get(side, 3)
             run.loads[name].turns[side] = [sustained_run.Turn(dict.fromkeys(figures, value))] * 3
@@ -446,12 +414,13 @@ def test_readme_shows_one_sustained_run_beside_both_kafkas(root: Path) -> None:
     assert rows[0].endswith(
         "producer: throughput, records/s | higher | 3.00 | 2.00 (1.50) | 4.00 (**0.75**) |"
     )
-    assert len(rows) <= 10
+    assert len(rows) <= 11 and rows[3].startswith("| one consumer at full speed: throughput")
     assert "| start-up: time to the first record, s | lower | 3.00 | 2.00 (**1.50**) |  |" in rows
-    assert "ahead of Kafka in throughput; behind in latency, CPU time, memory and start-up time" in readme
+    assert "ahead in throughput, but behind in latency, CPU time, memory and start-up time." in readme
+    assert "Rivven is ahead in latency, CPU time and memory, but behind in throughput." in readme
+    assert "`rivven-raft`" in readme and "shorter" not in readme
     assert "commit abc123def" in readme and "3 x 60 s" in readme and "incomplete" not in readme
     assert "## Limits" in (root / results.README).read_text()
-    assert f"{BASELINE} | 1.00 | >= 1.2, **missed** |" in (root / results.RESULTS).read_text()
     assert "with retention | 2 | 3.00 | 3.00 | 3.00 | 3 |" in (root / results.SIZING).read_text()
     assert "| `linger.ms=20` | 3.00 | 1.00 | 3.00 |" in (root / results.SIZING).read_text()
 
@@ -460,9 +429,31 @@ def test_readme_adds_the_worst_result_and_names_a_busy_jit(root: Path) -> None:
     run = sustained_results()
     run.loads["many"].turns[KAFKA][0].figures.update(jit=20, cost=0.5)
     readme = readme_of(run, root)
-    assert "by a factor of 6.0" in readme
+    assert "worst result is 6.00 times that Kafka's CPU time, in *50 producers and 50 consumers*." in readme
     assert "consumers: CPU time, µs/record | lower | 3.00 | 0.50 (**6.00**) |" in readme
     assert "flatters Rivven, in: *50 producers and 50 consumers*." in readme
+
+
+def test_readme_judges_also_the_loads_that_its_table_does_not_show(root: Path) -> None:
+    run = sustained_results()
+    run.loads["flat_one"].turns[KAFKA][0].figures["rate"] = 4
+    run.loads["many"].turns[KAFKA][0].figures["rate"] = 3.1  # The clients limit this rate.
+    run.loads["many"].turns[KAFKA_SYNCED][0].figures["p50"] = 2
+    run.loads["latency"].turns[KAFKA_SYNCED][0].figures.update(p50=0, cost=3.001)
+    run.loads["replicas"].turns[KAFKA_SYNCED][0].figures["cost"] = 1
+    unsynced, synced = readme_of(run, root).strip().split("\n\n")[:2]
+    assert "In throughput, it is ahead in 6 of 7 loads and behind in 1." in unsynced
+    assert "Rivven is ahead in memory, but behind in throughput." in synced
+    assert "In latency, it is ahead in 8 of 10 loads and behind in 2." in synced
+    assert "In CPU time, it is ahead in 8 of 10 loads, level in 1 and behind in 1." in synced
+    assert "3.00 times that Kafka's CPU time, in *2,000 records/s on three nodes*." in synced
+
+
+@pytest.mark.parametrize(("worst", "shown"), [("backlog", "CPU time"), ("many", "throughput")])
+def test_readme_has_one_row_of_the_backlog(root: Path, worst: str, shown: str) -> None:
+    run = sustained_results()
+    run.loads[worst].turns[KAFKA][0].figures["cost"] = 0.5
+    assert re.findall(r"(?m)^\| cold backlog.*?: ([^,]+)", readme_of(run, root)) == [shown]
 
 
 def test_readme_says_what_a_sustained_run_lacks(root: Path) -> None:
@@ -474,6 +465,7 @@ def test_readme_says_what_a_sustained_run_lacks(root: Path) -> None:
     run.machine["engine"] = "unoptimized"
     readme = readme_of(run, root)
     assert "a part of `many replicas`" in readme and "3 x 30 s for `backlog`" in readme
+    assert "shorter than that of `make bench`, which has 3 x 60 s" in readme
     assert "without optimization" in readme and "| 3 | 2 (**1.50**) | < 1 |" in readme
 
 
