@@ -40,7 +40,12 @@ async def compared(old, new, *, own=None, events=(), node=1, cluster=False, age_
         config_of=lambda topic: running_config(topic.configs, topic_defaults(broker(new))),
         archive_of=lambda *_: SimpleNamespace(start=0, end=1, size_bytes=1000, pieces=pieces),
     )
-    config = SimpleNamespace(node=SimpleNamespace(id=node), broker=broker(new), cluster=cluster)
+    config = SimpleNamespace(
+        node=SimpleNamespace(id=node),
+        broker=broker(new),
+        cluster=cluster,
+        processes=SimpleNamespace(count=None),
+    )
     snapshot = SimpleNamespace(
         node=1, taken_ms=0, defaults=None if old is None else defaults_in_force(broker(old))
     )
