@@ -31,7 +31,7 @@ def fail_to_reload_first_node(sandbox):
 
 
 def unused_secret_files(sandbox, host):
-    page = (ROOT / "docs/operate/upgrade.md").read_text()
+    page = (ROOT / "docs/operate/upgrade-older.md").read_text()
     [command] = re.findall(r"`(sudo sh -c 'grep secret:.*?)`", page)
     setting, *files = sandbox.run(host, command).splitlines()
     return [file for file in files if file not in setting]
