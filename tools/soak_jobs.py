@@ -78,6 +78,7 @@ SERIES = [
     ("simulation/log/test_paced_power_loss.py", LOG, 300, 10_000),
     ("simulation/log/test_power_loss.py", LOG, 500, 10_000),
     ("simulation/log/test_reencryption_power_loss.py", KEYS, 500, 1_000),
+    ("simulation/log/test_resume_power_loss.py", LOG, 100, 2_000),
     ("simulation/log/test_transactions_power_loss.py", LOG, 260, 10_000),
     ("simulation/log/test_wal_mishaps.py", LOG, 300, 10_000),
     ("simulation/log/test_wal_power_loss.py", LOG, 300, 10_000),

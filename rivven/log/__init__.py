@@ -31,6 +31,7 @@ Terms of durability:
 - A file is *dirty* while it has bytes that only a sync of it can make durable.
 - A log's *durable end* is the offset below which it is synced, so that its records may have been
   acknowledged. Below its *recovery point* the indexes are synced too, so that recovery need not scan there.
+- A log's *resume point* is a saved position in its active segment, from which recovery reads on.
 - The *checkpoint* is the data directory's file with each partition's offsets.
 - The *write-ahead log* holds copies of recent appends, which a start replays after a crash. Its *frames* each
   have the appends of one commit round. An *entry* of a frame copies bytes of one segment, with their

@@ -162,7 +162,9 @@ def load_table(path: str, payload: bytes, flags: int = 0) -> CheckpointTable:
 
 
 CHECKPOINT_SECONDS = 10.0
-"""Interval between checkpoints of a busy directory. Recovery scans at most ten seconds of appends."""
+"""Interval between checkpoints of a busy directory. Recovery reads the segments from the one
+that has the recovery point, less what a resume point (`resume_point`) lets it skip.
+"""
 
 Waiter = Callable[[StorageFailed | None], None]
 

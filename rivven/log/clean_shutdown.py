@@ -21,6 +21,7 @@ from contextlib import suppress
 from functools import partial
 
 from rivven.errors import DiskFull, RivvenError
+from rivven.log import resume_point
 from rivven.log.abort_index_files import encode_index, unsaved_indexes
 from rivven.log.aborted_transactions import AbortedIndex
 from rivven.log.checkpoint import CHECKPOINT_NAME, CheckpointManager
@@ -30,6 +31,7 @@ from rivven.log.files import Files
 from rivven.log.framed_file import replace, write_whole
 from rivven.log.partition_log import PartitionLog
 from rivven.log.producer_snapshots import encode_snapshot
+from rivven.log.resume_saver import TakenPoint, is_durable, unsaved_bytes
 from rivven.log.segment import UNKNOWN_TIMESTAMP, segment_path
 from rivven.log.segment_index import index_paths
 from rivven.workers.threads import run_on_worker
@@ -43,6 +45,8 @@ ROLLS_INDEXED_MAX = 4
 """For how many of a log's unfinished rolls a shutdown writes new index files. Only small segments queue up
 further, and a missing index is rebuilt when it is first needed.
 """
+RESUME_BYTES_MIN = 1 << 20
+"""A shutdown writes the resume point only of a log that has grown by this much since its last one."""
 
 
 async def close_cleanly(
@@ -97,6 +101,7 @@ def _unsaved_files(log: PartitionLog) -> Saved:
     log.oldest_timestamp = _oldest_timestamp(log)
     if not loaded.touched and not loaded.finishing:
         return []  # The files of the last shutdown are still right.
+    resume = _resume_point(log)  # This comes first, while the unfinished rolls are still known.
     contents: Saved = []
     # `finishing` has the full segments whose index files are not written yet.
     segments = [full.segment for full in loaded.finishing[:ROLLS_INDEXED_MAX]]
@@ -129,7 +134,22 @@ def _unsaved_files(log: PartitionLog) -> Saved:
     if transactions or len(loaded.producers) or len(loaded.segments) > 1:
         path = segment_path(log.path, log.log_end_offset, "snapshot")
         contents.append((path, encode_snapshot(loaded.producers)))
-    return contents
+    return contents + resume
+
+
+def _resume_point(log: PartitionLog) -> Saved:
+    """Returns the resume point of a log that has grown much since its last one. A crash of the next run would
+    otherwise have to read all that.
+    """
+    if unsaved_bytes(log) < RESUME_BYTES_MIN or not is_durable(log, log.log_end_offset):
+        return []
+    taken = TakenPoint.at_end(log)
+    try:
+        file = log.context.cache.get(taken.segment.data)
+        fingerprint = resume_point.fingerprint(file, taken.prefix.position, taken.segment.holes)
+    except OSError:
+        return []
+    return [(f"{log.path}/{resume_point.RESUME_NAME}", resume_point.encode(taken.with_index(), fingerprint))]
 
 
 def _oldest_timestamp(log: PartitionLog) -> int:

@@ -37,6 +37,7 @@ from rivven.log.encryption.sealing import KeyUnavailable, Seal, SegmentHeader, S
 from rivven.log.epoch_saver import EpochSaver
 from rivven.log.files import NO_SPACE, FileCache, Files, PatientFiles
 from rivven.log.open_pacing import FirstUses
+from rivven.log.resume_saver import ResumeSaver
 from rivven.log.segment_index import IndexMemory
 from rivven.log.tail_cache import HotMemory
 from rivven.log.wal import WriteAheadLog
@@ -173,6 +174,7 @@ class LogContext:
         "pins_left",
         "readers",
         "reserve",
+        "resume_saver",
         "sealed_ahead_bytes",
         "slow",
         "stopping",
@@ -239,6 +241,7 @@ class LogContext:
         durable_ends.attach(threads, self.janitor)
         root = partitions_path.rpartition("/")[0]
         self.epoch_saver = EpochSaver(PatientFiles(files, cache), root, threads, committer)
+        self.resume_saver = ResumeSaver(self)
         self.wal = WriteAheadLog(self, limits.wal_file_bytes, limits.reserve_bytes, entropy, directory_id)
         self._closed = False
         self._unstoppable = Tasks()
@@ -379,6 +382,7 @@ class LogContext:
         self._closed = True
         self.durable_ends.close()
         self.epoch_saver.close()
+        self.resume_saver.close()
         self.hot_memory.close()
         self.wal.stop()
         self.wal.join()

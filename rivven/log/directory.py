@@ -90,6 +90,8 @@ from rivven.workers.threads import Threads, run_on_worker
 PARTITIONS_NAME = "partitions"
 RECOVERIES_PER_JOB = 64
 """Partitions recovered per job. A job for each would cost more than recovering an idle partition."""
+PROGRESS_SECONDS = 5.0
+"""The interval at which a start after a crash logs how many partitions it has recovered."""
 
 _log = logging.getLogger("rivven.log")
 
@@ -147,6 +149,9 @@ class LogDirectory:
         """For each deleted partition whose records may still be in the write-ahead log: the number of the
         newest period (lap) of that log that has some.
         """
+        self._stored_at_start = len(self._present)
+        self._recovered = 0
+        self._report_at = context.clock.monotonic() + PROGRESS_SECONDS
         self._space = FreeSpaceWatch(context, path)
 
     @classmethod
@@ -462,7 +467,11 @@ class LogDirectory:
         plans = [log.open_plan(table.get(log.key) or NEVER_SAVED, synced=self._synced) for log in logs]
 
         def job() -> list[OpenedPartition | Exception]:
-            return [_try_recover(context, plan) for plan in plans]
+            results = []
+            for plan in plans:
+                results.append(_try_recover(context, plan))
+                self._count_recovery()
+            return results
 
         for log, opened in zip(logs, await run_on_worker(context.threads, context.readers, job), strict=True):
             self._logs[log.key] = log
@@ -472,6 +481,16 @@ class LogDirectory:
                 log.take_offline(str(opened))
             if self.failure is not None:
                 log.take_offline(self.failure)
+
+    def _count_recovery(self) -> None:
+        """Reports the progress of a long start. It runs on the thread that recovers."""
+        self._recovered += 1
+        now = self._context.clock.monotonic()
+        if not self.was_clean and now >= self._report_at and self._recovered <= self._stored_at_start:
+            self._report_at = now + PROGRESS_SECONDS
+            _log.info(
+                "%s: %d of %d partitions are recovered", self.path, self._recovered, self._stored_at_start
+            )
 
     def _adopt_recovered(self, log: PartitionLog, opened: OpenedPartition) -> None:
         log.adopt(opened)

@@ -45,7 +45,15 @@ AHEAD_BYTES: Final = 512 << 10
 They hold about 800 audit lines, or thousands of metadata changes.
 """
 
-REBUILDABLE_SUFFIXES: Final = (".index", ".timeindex", ".txnindex", ".snapshot", ".cleaned", ".swap")
+REBUILDABLE_SUFFIXES: Final = (
+    ".index",
+    ".timeindex",
+    ".txnindex",
+    ".snapshot",
+    ".cleaned",
+    ".swap",
+    "resume-point.tmp",
+)
 """The suffixes of files that may not use the reserve, because they can be rebuilt from the records."""
 
 T = TypeVar("T")

@@ -94,6 +94,12 @@ class SegmentIndex:
             return None
         return self._times[at], self._time_offsets[at]
 
+    def copy(self) -> SegmentIndex:
+        other = SegmentIndex()
+        other._offsets, other._positions = self._offsets[:], self._positions[:]
+        other._times, other._time_offsets = self._times[:], self._time_offsets[:]
+        return other
+
     def copy_time_entries(self, other: SegmentIndex) -> None:
         """Take over the time entries of another index of the same segment."""
         self._times, self._time_offsets = other._times, other._time_offsets

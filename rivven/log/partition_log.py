@@ -66,6 +66,11 @@ class PartitionLog(LogStore):
         if config.flush_messages == 1 and self.durable_end < self.written_end:
             self.context.committer.mark_dirty(self.writer)
 
+    def checkpoint_saved(self, entry: CheckpointEntry) -> None:
+        """Also has the resume point follow, which so costs a commit round nothing."""
+        super().checkpoint_saved(entry)
+        self.context.resume_saver.note(self, self.writer)
+
     def delete(self) -> None:
         """Also lets go of the writer and the reader. They refer to this log, and such a cycle is never freed
         once `gc.freeze` has seen it.

@@ -14,6 +14,7 @@ from __future__ import annotations
 
 import logging
 from collections.abc import Sequence
+from contextlib import suppress
 
 from rivven.config.settings import LONG_MAX
 from rivven.errors import StorageFailed
@@ -53,16 +54,27 @@ class ProducerReplay:
             following = min(end, segments[number + 1].base_offset) if number + 1 < len(segments) else end
             if following <= self._expected:
                 continue
+            first = self._expected
             try:
-                for position, header in headers_from(self._cache, segment):
+                for position, header in headers_from(self._cache, segment, self._position_before(segment)):
                     if header.base_offset >= end:
                         break
-                    if header.base_offset >= self._start:
+                    if header.base_offset >= first:
                         self._replay_batch(segment, position, header, high_watermark)
             except BatchDamaged as damage:
                 raise StorageFailed(f"{segment.data.path}: {damage}") from None
             if following > self._expected:
                 self._handle_gap(segment, following)
+
+    def _position_before(self, segment: Segment) -> int:
+        """The position of an indexed batch that is replayed already, or else 0. Raises OSError."""
+        if (index := segment.index) is None:
+            return 0
+        position, relative = index.entry_before(self._expected - 1 - segment.base_offset)
+        with suppress(BatchDamaged):  # An index is only a hint.
+            for _, header in headers_from(self._cache, segment, position):
+                return position if header.last_offset == segment.base_offset + relative else 0
+        return 0
 
     def _replay_batch(
         self, segment: Segment, position: int, header: BatchHeader, high_watermark: int

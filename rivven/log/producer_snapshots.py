@@ -14,8 +14,11 @@ it keeps a snapshot for each segment, and makes each durable.
 from __future__ import annotations
 
 import logging
+from collections.abc import Callable, Iterator
 from contextlib import suppress
+from functools import partial
 from itertools import pairwise
+from typing import NamedTuple
 
 from rivven.config.settings import LONG_MAX
 from rivven.errors import StorageFailed
@@ -27,6 +30,7 @@ from rivven.log.partition_files import OpenPlan
 from rivven.log.partition_notes import PartitionNotes
 from rivven.log.producer_replay import ProducerReplay
 from rivven.log.producers import SNAPSHOT_MAGIC, SNAPSHOT_VERSION, WITH_TRANSACTIONS, Producers
+from rivven.log.resume_point import ProducersAt
 from rivven.log.segment import Segment, base_offset_of, segment_path
 
 SNAPSHOTS_KEPT = 2
@@ -35,6 +39,14 @@ beyond the log's end.
 """
 
 _log = logging.getLogger("rivven.log")
+
+
+class ReplayProgress(NamedTuple):
+    """Lets a recovery keep the progress of a long replay of the last segment."""
+
+    stops: Callable[[int], list[int]]
+    """Returns the offsets between batches at which a replay from the given offset calls `reached`."""
+    reached: Callable[[Producers, int], None]
 
 
 def restore_producers(
@@ -47,9 +59,12 @@ def restore_producers(
     notes: PartitionNotes,
     *,
     clean: bool,
+    resumed: ProducersAt | None = None,
+    progress: ReplayProgress | None = None,
 ) -> Producers:
     """Restores the state of a log's producers at `log_end`, from the newest usable snapshot and the batches
-    after it. Raises StorageFailed and OSError.
+    after it. The state `resumed`, from a resume point, counts as a snapshot. Raises StorageFailed and
+    OSError.
 
     After a `clean` stop, a log without a snapshot and without an index of aborted transactions has no
     producers.
@@ -60,13 +75,13 @@ def restore_producers(
         return Producers(plan.producers_max)
     if offsets and offsets[-1] > log_end:
         _discard_beyond(files, plan.directory, offsets, log_end)
-    for offset in reversed(offsets):
-        producers = _restore(files, segment_path(plan.directory, offset, "snapshot"), plan.producers_max)
-        if producers is not None and _replay(files, cache, plan, segments, notes, producers, offset, log_end):
+    replay = partial(_replay, files, cache, plan, segments, notes, log_end=log_end, progress=progress)
+    for offset, producers in _saved_states(files, plan, offsets, resumed):
+        if replay(producers, offset):
             break
     else:  # No snapshot is usable, so all batches are replayed.
         producers = Producers(plan.producers_max)
-        _replay(files, cache, plan, segments, notes, producers, segments[0].base_offset, log_end)
+        replay(producers, segments[0].base_offset)
     # Remove the index files of aborted transactions that the restored state does not know.
     if producers.transactions:
         indexed -= {
@@ -76,6 +91,21 @@ def restore_producers(
     for base in indexed:
         files.remove(abort_index_files.aborted_path(plan.directory, base))
     return producers
+
+
+def _saved_states(
+    files: Files, plan: OpenPlan, offsets: list[int], resumed: ProducersAt | None
+) -> Iterator[tuple[int, Producers]]:
+    """Yields the offset and content of each saved state of the producers that is intact, the newest first."""
+    for offset in reversed(offsets):
+        if resumed is not None and resumed.offset >= offset:
+            yield resumed.offset, resumed.restored()
+            resumed = None
+        producers = _restore(files, segment_path(plan.directory, offset, "snapshot"), plan.producers_max)
+        if producers is not None:
+            yield offset, producers
+    if resumed is not None:
+        yield resumed.offset, resumed.restored()
 
 
 def _discard_beyond(files: Files, directory: str, offsets: list[int], log_end: int) -> None:
@@ -162,7 +192,9 @@ def _replay(
     notes: PartitionNotes,
     producers: Producers,
     start: int,
+    *,
     log_end: int,
+    progress: ReplayProgress | None,
 ) -> bool:
     """Brings the producer state of offset `start` up to the log's end by replaying the batches. Returns False
     if that state cannot be used, because the marker of one of its open transactions may be gone.
@@ -170,7 +202,8 @@ def _replay(
     if transactions := producers.transactions:
         transactions.forget_below(segments[0].base_offset)
         for newest in transactions.indexes[-1:]:  # The newest index may grow, so it must be in memory.
-            newest.entries = abort_index_files.read_entries(files, plan.directory, newest)
+            if newest.entries is None:
+                newest.entries = abort_index_files.read_entries(files, plan.directory, newest)
             if newest.entries is None:
                 newest.replace(abort_index_files.rebuild_entries(cache, notes, segments, newest))
     replay = ProducerReplay(cache, notes, producers, start, plan.now_ms)
@@ -185,6 +218,11 @@ def _replay(
                     save_snapshot(
                         files, plan.directory, following.base_offset, encode_snapshot(producers), keep_from=0
                     )
+    if progress is not None:
+        for stop in progress.stops(start):
+            replay.run(segments[-1:], stop, committed)
+            if not replay.outdated:
+                progress.reached(producers, stop)
     replay.run(segments[-1:], log_end, committed)
     return not replay.outdated
 

@@ -7,7 +7,8 @@ What recovery does
 ------------------
 1. A segment that compaction has replaced is refused (`replaced_segments`). Below the recovery point only the
    end of each segment is read, which must meet the next segment.
-2. The other segments are scanned batch by batch, and get new indexes.
+2. The other segments are scanned batch by batch, and get new indexes. The scan skips what the partition's
+   resume point covers (`recovery_progress`).
 3. Damage or loss below the durable end raises PartitionDamaged, with file and position. The partition then
    goes offline, because acknowledged records must not vanish silently.
 4. From the durable end on, the log is truncated at the first batch that is incomplete, damaged or out of
@@ -27,7 +28,7 @@ import contextlib
 import logging
 from dataclasses import dataclass
 
-from rivven.log import partition_notes
+from rivven.log import partition_notes, recovery_progress
 from rivven.log.abort_index_files import unsaved_indexes
 from rivven.log.batch_order import last_segment_limit, offset_fault
 from rivven.log.byte_source import FileSource
@@ -51,7 +52,10 @@ from rivven.log.partition_files import (
 )
 from rivven.log.partition_notes import NOTES_NAME
 from rivven.log.producer_snapshots import restore_producers
+from rivven.log.producers import Producers
+from rivven.log.recovery_progress import RecoveryProgress
 from rivven.log.replaced_segments import find_replaced, remove_stray_empty, replaced_by_notes
+from rivven.log.resume_point import SegmentPrefix
 from rivven.log.segment import Segment, base_offset_of
 from rivven.log.segment_index import end_in_file, index_paths, save_index
 from rivven.log.segment_scan import BatchDamaged, next_intact_batch, scan
@@ -153,6 +157,7 @@ class _Recovery:
         """Whether a scanned batch has an epoch above 0, so that a missing epoch file must be rebuilt."""
         self._epoch_runs: list[_EpochRun] = []
         """The leader epochs that the scanned batches after the recovery point carry."""
+        self._progress = RecoveryProgress(files, plan)
 
     def run(self) -> OpenedPartition:
         replaced = find_replaced(self._files, self._cache, self._directory, self._names, self._notes)
@@ -184,9 +189,7 @@ class _Recovery:
             kept, log_end = [], log_start
         add_active_segment(kept, self._plan, self._notes, log_end)
         epochs = self._finish_truncation(kept, log_end)
-        producers = restore_producers(
-            self._files, self._cache, self._plan, kept, self._names, log_end, self._notes, clean=False
-        )
+        producers = self._restore_producers(kept, log_end, epochs)
         return OpenedPartition(
             kept,
             producers,
@@ -200,6 +203,25 @@ class _Recovery:
             never_plain=plain_history.MARK_NAME in self._names,
             noted=self._noted,
         )
+
+    def _restore_producers(self, kept: list[Segment], log_end: int, epochs: LeaderEpochs) -> Producers:
+        progress, last = self._progress, kept[-1]
+        progress.settle(kept, log_end)
+        prefix = SegmentPrefix.of(last, log_end, has_epochs=epochs.current > 0)
+        producers = restore_producers(
+            self._files,
+            self._cache,
+            self._plan,
+            kept,
+            self._names,
+            log_end,
+            self._notes,
+            clean=False,
+            resumed=progress.producers,
+            progress=progress.replaying(last, prefix),
+        )
+        progress.finish(last, prefix, producers)
+        return producers
 
     def _finish_truncation(self, kept: list[Segment], log_end: int) -> LeaderEpochs:
         """Durably drop the entries of `partition-notes` and the leader epochs beyond the log end, and return
@@ -349,11 +371,14 @@ class _Recovery:
         segment.max_timestamp = -1
         expected = segment.base_offset
         if damage is None:
-            expected, damage = self._scan(segment, file, size, expected, until=self._point)
+            if (skipped := self._progress.resume(segment, file, size)) is not None:
+                expected = skipped.next_offset
+                self._epoch_seen |= skipped.has_epochs
+            expected, damage = self._scan(segment, file, size, expected, until=self._point, last=not later)
         if damage is None:
             # After a failed sync the page cache may hold unstored data, so read the rest from disk.
             file.forget_cached(segment.end_position)
-            expected, damage = self._scan(segment, file, size, expected, until=None)
+            expected, damage = self._scan(segment, file, size, expected, until=None, last=not later)
             if damage is None and size and segment.end_position == 0:
                 damage = BatchDamaged(0, "the encrypted segment has a header without a batch")
         segment.written_position = segment.end_position
@@ -397,13 +422,15 @@ class _Recovery:
         return refused
 
     def _scan(
-        self, segment: Segment, file: File, size: int, expected: int, *, until: int | None
+        self, segment: Segment, file: File, size: int, expected: int, *, until: int | None, last: bool
     ) -> tuple[int, BatchDamaged | None]:
-        """Check the batches from the segment's verified end up to offset `until`.
+        """Check the batches from the segment's verified end up to offset `until`. `last` says that no later
+        segment follows.
 
         Return the next offset and any damage.
         """
         limit = last_segment_limit(self._durable_end, self._start)
+        step_end = segment.end_position + recovery_progress.STEP_BYTES
         try:
             start = max(segment.end_position, segment.start)
             sealed = segment.sealed is not None
@@ -424,9 +451,18 @@ class _Recovery:
                 stored_bytes = position + len(stored) - segment.end_position
                 segment.note(header.last_offset, stored_bytes, header.trusted_timestamp, self._plan.interval)
                 expected = header.last_offset + 1
+                if segment.end_position >= step_end:
+                    step_end = segment.end_position + recovery_progress.STEP_BYTES
+                    self._keep_progress(segment, size, expected, last=last)
         except BatchDamaged as damage:
             return expected, damage
         return expected, None
+
+    def _keep_progress(self, segment: Segment, size: int, offset: int, *, last: bool) -> None:
+        """Reports that a segment is checked up to `offset`, and lets the next start resume there."""
+        prefix = SegmentPrefix.of(segment, offset, has_epochs=self._epoch_seen)
+        # The epoch file may lack the epochs in `_epoch_runs`, so the next start must read their batches too.
+        self._progress.checked(segment, size, prefix if last and not self._epoch_runs else None)
 
     def _truncate_segment(self, kept: list[Segment], file: File, log_end: int) -> None:
         """Truncates the last segment that stays in the log after its last good batch, and saves the removed

@@ -81,11 +81,13 @@ class Segment:
         "max_timestamp_offset",
         "only_sealed",
         "rebuild_index",
+        "resume_position",
         "retired",
         "seal",
         "sealed",
         "seals",
         "source",
+        "unchecked_end",
         "unindexed_bytes",
         "written_position",
         "wrong_timestamps",
@@ -109,6 +111,10 @@ class Segment:
         self.max_timestamp_offset = -1
         self.index: SegmentIndex | None = None
         self.unindexed_bytes = 0
+        self.resume_position = 0
+        """The position of the saved resume point (`resume_point`), or 0 if none is known."""
+        self.unchecked_end = 0
+        """Recovery has skipped the batches below this position, so reads check them (`skipped_batches`)."""
         self.rebuild_index = False
         """True if the index files on disk belong to an earlier segment of the same name."""
         self.wrong_timestamps = False

@@ -11,48 +11,18 @@ from rivven.errors import StorageFailed
 from rivven.log.writer import LogWriter
 from tests.seeds import seeds
 from tests.simulation.clocks import believe_every_machine
+from tests.simulation.log.leader import live
 from tests.simulation.log.world import World
 
 SEEDS = seeds(300)
 SEEDS_PER_TEST = 25
 LIVES = 4
-ACTIONS = 60
-
-
-def _live(world: World, actions: int = ACTIONS) -> None:
-    """One life of a broker: work until it stops, cleanly or not."""
-    random, wide = world.random, world.partitions > 2
-    if random.random() < 0.5:
-        world.files.cut_power_at = world.files.operations + random.randint(1, 150)
-    for _ in range(random.randint(5, actions)):
-        action = random.choices(
-            (
-                world.append,
-                world.step,
-                world.let_time_pass,
-                world.delete_records,
-                world.break_something,
-                world.change_keys,
-                world.read_back,
-                world.append_to_many,
-                world.slow_down,
-            ),
-            (5, 45, 3, 1, 3, 2, 1, 25, 3) if wide else (50, 30, 5, 3, 2, 2, 1, 0, 0),
-        )[0]
-        action()
-        if world.offline:
-            break
-    if random.random() < 0.3 and not world.offline and not world.files.faults:
-        world.files.cut_power_at = None
-        world.stop_cleanly()
-    else:
-        world.crash()
 
 
 def simulate(seed: int) -> World:
     """Several lives of one data directory."""
     world = World(seed)
-    world.go_through(LIVES, lambda: _live(world))
+    world.go_through(LIVES, lambda: live(world))
     return world
 
 
@@ -87,7 +57,7 @@ def simulate_requests(numbers: range) -> None:
     """Requests for enough partitions that their rounds use syncfs, on a disk that is slow at times."""
     for seed in numbers:
         world = World(seed, partitions=6)
-        world.go_through(3, lambda world=world: _live(world, 25))
+        world.go_through(3, lambda world=world: live(world, 25))
 
 
 @pytest.mark.medium

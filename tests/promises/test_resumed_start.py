@@ -1,0 +1,34 @@
+"""The shipped broker after `kill -9`: it skips what its resume point covers, and checks that when it is read."""
+
+import pytest
+
+from rivven.errors import ErrorCode
+from rivven.log.resume_point import RESUME_NAME
+from tests.conformance.client import Client, batch
+from tests.shipped.broker import ShippedBroker
+
+QUICK = "from rivven.log import checkpoint\ncheckpoint.CHECKPOINT_SECONDS = 0.1"
+
+
+@pytest.mark.medium
+def test_start_after_a_kill_knows_the_producers_and_reports_skipped_damage_at_a_fetch(tmp_path):
+    with ShippedBroker(tmp_path, settings={"log.wal.enable": False}).patch(
+        QUICK, after_imports=True
+    ) as broker:
+        with Client(broker.connection()) as client:
+            topic = client.create_topic()
+            directory = broker.data / "partitions" / f"{client.topic_id(topic)}-0"
+            producer_id, epoch = client.producer_id()
+            sent = batch(bytes(50_000), producer_id=producer_id, producer_epoch=epoch, base_sequence=0)
+            assert client.produce(topic, sent).base_offset == 0
+        broker.until((directory / RESUME_NAME).exists)
+        broker.kill()
+        (segment,) = directory.glob("*.log")
+        content = bytearray(segment.read_bytes())
+        content[25_000] ^= 1
+        segment.write_bytes(content)
+        with Client(broker.start().connection()) as client:
+            repeated = client.produce(topic, sent)
+            assert (repeated.error_code, repeated.base_offset) == (0, 0)
+            assert client.fetch(topic, 0).error_code == ErrorCode.KAFKA_STORAGE_ERROR
+        assert broker.logs(f"{segment}, position")

@@ -1,0 +1,238 @@
+"""A start after a crash reads only what follows the resume point, and is as exact as one that reads all."""
+
+import errno
+import logging
+from dataclasses import replace
+
+import pytest
+
+from rivven.config.topic_settings import TopicConfig
+from rivven.errors import StorageFailed
+from rivven.log import recovery, resume_saver
+from rivven.log.offline.verify import verify
+from rivven.log.producer_replay import ProducerReplay
+from rivven.log.resume_point import RESUME_NAME, UNFINISHED_NAME
+from rivven.log.segment import segment_path
+from rivven.testing.files import Fault, PowerCut
+from rivven.testing.segment_keys import StaticSegmentKeys
+from tests.unit.log.harness import DIRECTORY, ROOT, batch_of, broker
+from tests.unit.log.transactional import ABORT, COMMIT, data, ending, read_committed
+
+SEGMENT, POINT = segment_path(DIRECTORY, 0), f"{DIRECTORY}/{RESUME_NAME}"
+BATCHES = 40
+SIZE = len(batch_of(bytes(1000)))
+
+
+def fill(b, first=0, count=BATCHES):
+    b.commit(*(batch_of(bytes(1000), producer_id=7, sequence=n) for n in range(first, first + count)))
+
+
+def idle(b):
+    for _ in range(5):
+        b.threads.advance(11)
+
+
+def killed(*, saved=True, recent=0, **arguments):
+    with broker(**arguments) as b:
+        fill(b)
+        if saved:
+            idle(b)
+        fill(b, BATCHES, recent)
+    return b.files
+
+
+@pytest.fixture
+def work(monkeypatch):
+    """The offsets of the batches that recoveries have checked, and have replayed for the producers."""
+    checked, replayed = [], []
+    fault, replay = recovery.offset_fault, ProducerReplay._replay_batch
+
+    def checking(notes, header, **more):
+        checked.append(header.base_offset)
+        return fault(notes, header, **more)
+
+    def replaying(self, segment, position, header, high_watermark):
+        replayed.append(header.base_offset)
+        replay(self, segment, position, header, high_watermark)
+
+    monkeypatch.setattr(recovery, "offset_fault", checking)
+    monkeypatch.setattr(ProducerReplay, "_replay_batch", replaying)
+    return checked, replayed
+
+
+@pytest.mark.parametrize("sealed", [False, True])
+def test_start_reads_only_the_recent_batches_and_knows_the_sequences(work, sealed):
+    setup = {"config": TopicConfig(encryption_enabled=sealed), "keys": StaticSegmentKeys(1, 1)}
+    with broker(killed(recent=2, **setup), **setup) as b:
+        assert b.append(batch_of(bytes(1000), producer_id=7, sequence=BATCHES - 2)).duplicate
+        assert work == ([BATCHES, BATCHES + 1], [BATCHES, BATCHES + 1])
+        assert len(b.read_all()) == BATCHES + 2
+
+
+def test_idle_log_with_relaxed_flushing_gets_a_resume_point(work):
+    with broker(killed(config=TopicConfig(flush_messages=1000))) as b:
+        assert b.log.log_end_offset == BATCHES and work == ([], [])
+
+
+def test_torn_tail_after_the_resume_point_is_cut():
+    files = killed()
+    whole = files.content(SEGMENT)
+    files.put(SEGMENT, whole + whole[:500])
+    with broker(files) as b:
+        assert (b.log.log_end_offset, b.log.leader_epoch) == (BATCHES, 1)
+        assert files.content(SEGMENT) == whole
+
+
+def test_open_and_aborted_transactions_come_back_from_the_resume_point(work):
+    with broker() as b:
+        b.commit(data(8, b"aborted"), ending(8, ABORT), data(8, b"committed"), ending(8, COMMIT))
+        b.commit(data(9, b"open"))
+        fill(b)
+        idle(b)
+    with broker(b.files) as b:
+        assert b.log.stable_end(b.log.log_end_offset) == 4
+        assert b.run(read_committed(b.log, 1 << 20)) == {2: b"committed"}
+        assert work == ([], [])
+
+
+@pytest.mark.parametrize("at", [7, 10, 16, 26, 500], ids=["offset", "length", "magic", "delta", "record"])
+@pytest.mark.parametrize("max_bytes", [1, 1 << 20])
+def test_damage_in_skipped_batches_is_reported_when_it_is_read(at, max_bytes):
+    files = killed()
+    content = bytearray(files.content(SEGMENT))
+    content[20 * SIZE + at] ^= 0x40
+    files.put(SEGMENT, content)
+    assert verify(files, ROOT).damaged
+    with broker(files) as b:
+        reader, offset = b.log.reader, 0
+        assert b.log.online
+        with pytest.raises(StorageFailed):
+            while offset <= 20:
+                found = reader.read(offset, max_bytes, BATCHES, at_least_one=True, spans=True)
+                found = found or b.run(reader.read_from_disk(offset, max_bytes, BATCHES, at_least_one=True))
+                offset = found.next_offset
+        assert f"{SEGMENT}, position {20 * SIZE}" in b.log.offline_reason
+
+
+def test_segment_that_is_shorter_than_its_resume_point_is_reported_at_the_start():
+    files = killed()
+    files.put(SEGMENT, files.content(SEGMENT)[:-SIZE])
+    with broker(files) as b:
+        assert "records are missing" in b.log.offline_reason
+
+
+@pytest.mark.parametrize("wrong", ["damaged", "of another segment"])
+def test_wrong_resume_point_is_ignored(work, wrong):
+    files = killed()
+    with broker() as other:
+        other.commit(*(batch_of(b"y" * 1000) for _ in range(BATCHES)))
+        idle(other)
+    files.put(POINT, files.content(POINT)[:-1] if wrong == "damaged" else other.files.content(POINT))
+    with broker(files) as b:
+        assert b.log.usable().producers.get(7).last_offset == BATCHES - 1
+        assert set(work[0]) == set(range(BATCHES))
+
+
+@pytest.mark.parametrize(("end", "stays"), [(BATCHES - 1, False), (BATCHES, True)])
+def test_truncation_removes_a_resume_point_beyond_it(end, stays):
+    with broker() as b:
+        fill(b)
+        idle(b)
+        fill(b, BATCHES, 2)
+        b.log.high_watermark = lambda: 0
+        b.run(b.log.replica_writer.truncate_to(end))
+        assert b.files.exists(POINT) == stays
+        assert b.log.usable().producers.get(7).last_offset == end - 1
+
+
+def test_point_that_was_taken_before_a_failed_write_is_never_saved():
+    with broker() as b:
+        fill(b)
+        saver, log = b.log.context.resume_saver, b.log
+        b.append(batch_of(bytes(100_000), producer_id=8))  # It waits for the writer thread.
+        assert saver._durable_point(log, log.writer) is None
+        b.files.faults.append(Fault("write", path=SEGMENT))
+        b.settle()
+        fill(b, BATCHES, 1)
+        b.append(batch_of(b"not yet durable"))
+        assert saver._durable_point(log, log.writer) is None
+
+
+@pytest.mark.parametrize("step", ["_keep_progress", "_replay_batch"])
+def test_interrupted_recovery_logs_its_progress_and_keeps_it(work, monkeypatch, caplog, step):
+    monkeypatch.setattr("rivven.log.recovery_progress.STEP_BYTES", 10 * SIZE)
+    files, owner = killed(saved=False), ProducerReplay if step == "_replay_batch" else recovery._Recovery
+    original, done = getattr(owner, step), work[step == "_replay_batch"]
+
+    def interrupted(*arguments, **more):
+        original(*arguments, **more)
+        if len(done) >= 30:
+            raise PowerCut
+
+    with monkeypatch.context() as patch, caplog.at_level(logging.INFO), broker(files) as b:
+        patch.setattr(owner, step, interrupted)
+        with pytest.raises(PowerCut):
+            b.open(0)
+    assert "recovery has checked" in caplog.text
+    done.clear()
+    with broker(files) as b:
+        assert b.log.usable().producers.get(7).last_offset == BATCHES - 1
+        assert min(done) >= 20
+
+
+def test_recovered_partition_is_not_read_again_after_another_crash(work, monkeypatch):
+    monkeypatch.setattr("rivven.log.recovery_progress.WORTH_SAVING_BYTES", SIZE)
+    files = killed(saved=False)
+    for _ in range(2):
+        with broker(files) as b:
+            assert b.log.log_end_offset == BATCHES
+    assert work[1] == list(range(BATCHES))
+
+
+def test_long_start_logs_how_many_partitions_are_recovered(caplog):
+    with caplog.at_level(logging.INFO), broker(killed()) as b:
+        b.clock.ms += 6000
+        b.open(0)
+    assert "1 of 1 partitions are recovered" in caplog.text
+
+
+def test_resume_point_of_a_clean_stop_serves_the_next_crash(work, monkeypatch):
+    monkeypatch.setattr("rivven.log.clean_shutdown.RESUME_BYTES_MIN", SIZE)
+    with broker() as b:
+        fill(b)
+        b.stop()
+    with broker(b.files) as b:
+        b.log.usable()
+    with broker(b.files) as b:
+        assert b.log.log_end_offset == BATCHES and work == ([], [])
+
+
+def test_full_disk_leaves_the_old_resume_point_and_the_log_online():
+    with broker() as b:
+        fill(b)
+        idle(b)
+        old = b.files.content(POINT)
+        fill(b, BATCHES)
+        b.files.faults.append(Fault("write", errno.ENOSPC, UNFINISHED_NAME, times=100))
+        idle(b)
+        assert b.log.online and b.files.content(POINT) == old
+        assert UNFINISHED_NAME not in b.files.list(DIRECTORY)
+        b.files.faults.clear()
+        idle(b)
+        assert b.files.content(POINT) != old
+
+
+def test_points_are_saved_one_at_a_time_and_idle_logs_cost_nothing():
+    with broker(config=replace(TopicConfig(), index_interval_bytes=100)) as b:
+        logs = [b.open(number) for number in range(3)]
+        for log in logs:
+            b.append(batch_of(bytes(resume_saver.UNSAVED_BYTES_MIN)), log)
+        b.settle()
+        counts = []
+        for _ in range(8):
+            b.threads.advance(11)
+            counts.append(sum(b.files.exists(f"{log.path}/{RESUME_NAME}") for log in logs))
+        assert counts[:4] == [0, 1, 2, 3]
+        operations = b.files.operations
+        idle(b)
+        assert b.files.operations == operations and not b.log.context.resume_saver._active
