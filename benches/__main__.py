@@ -21,7 +21,7 @@ from pathlib import Path
 from benches.harness import loads, measures, results
 from benches.harness.checkouts import OURS, ROOT, candidate_of, on_python
 from benches.harness.report import Report, machine, run_of
-from benches.scenarios import aged, cloud, endurance, flat_endurance, kafka, memory, start
+from benches.scenarios import aged, cloud, crash_start, endurance, flat_endurance, kafka, memory, start
 from benches.scenarios.catalogue import Scenarios
 
 SECONDS = 3.0  # one throughput measurement; long enough for several segment flushes
@@ -36,9 +36,21 @@ RUN_SECONDS_MAX = 1800
 _CATALOGUE = [name for name in vars(Scenarios) if not name.startswith("_")]
 LASTING = {"endurance": endurance, "flat_endurance": flat_endurance}
 NAMES = list(
-    dict.fromkeys([*DEFAULT_RUN, "cluster", "start_and_idle", "aged", "memory", *LASTING, *_CATALOGUE])
+    dict.fromkeys(
+        [*DEFAULT_RUN, "cluster", "start_and_idle", "crash_start", "aged", "memory", *LASTING, *_CATALOGUE]
+    )
 )
-BESIDE_A_COMMIT = ("kafka", "cluster", "cloud", "start_and_idle", "aged", "memory", "stalls", "turns")
+BESIDE_A_COMMIT = (
+    "kafka",
+    "cluster",
+    "cloud",
+    "start_and_idle",
+    "crash_start",
+    "aged",
+    "memory",
+    "stalls",
+    "turns",
+)
 OTHER_PYTHON = "BENCH_PYTHON"
 """This variable may name the interpreter of another environment, which becomes one more side."""
 
@@ -155,6 +167,8 @@ def _run(name: str, report: Report, directory: Path, given: argparse.Namespace) 
         LASTING[name].measure(report, directory, given.seconds or LASTING[name].SECONDS)
     elif name == "memory":
         memory.measure(report, directory, candidates)
+    elif name == "crash_start":
+        crash_start.measure(report, directory, candidates)
     elif name == "start_and_idle":
         start.measure(report, directory, candidates, not given.alone, given.rounds)
     else:
