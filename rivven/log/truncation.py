@@ -5,8 +5,8 @@ is the segment that has the offset, together with all later ones. The removed by
 in files that the broker never reads (`truncated_data`).
 
 Segments are removed from the newest to the oldest, each durably, so a crash at any moment leaves a prefix of
-the old log. Recovery then corrects epochs, producers, indexes, `partition-notes` and the resume point, with or
-without a crash in between.
+the old log. Recovery then corrects epochs, producers, indexes, `partition-notes` and the resume point, with
+or without a crash in between.
 
 A fetch can send a file's cached pages without copying them. Pages that an unsent response or a socket still
 refers to are *shared*. Truncating and rewriting those would change the bytes that the consumer gets.

@@ -1,4 +1,4 @@
-"""The shipped broker after `kill -9`: it skips what its resume point covers, and checks that when it is read."""
+"""After `kill -9`, the broker skips what its resume point covers, and checks that when it is read."""
 
 import pytest
 

@@ -151,7 +151,7 @@ def test_point_that_was_taken_before_a_failed_write_is_never_saved():
         saver, log = b.log.context.resume_saver, b.log
         b.append(batch_of(bytes(100_000), producer_id=8))  # It waits for the writer thread.
         assert saver._durable_point(log, log.writer) is None
-        b.files.faults.append(Fault("write", path=SEGMENT))
+        b.files.faults.append(Fault("write", errno.ENOSPC, SEGMENT))
         b.settle()
         fill(b, BATCHES, 1)
         b.append(batch_of(b"not yet durable"))
