@@ -37,7 +37,6 @@ from rivven.log.encryption.sealing import KeyUnavailable, Seal, SegmentHeader, S
 from rivven.log.epoch_saver import EpochSaver
 from rivven.log.files import NO_SPACE, FileCache, Files, PatientFiles
 from rivven.log.open_pacing import FirstUses
-from rivven.log.resume_saver import ResumeSaver
 from rivven.log.segment_index import IndexMemory
 from rivven.log.tail_cache import HotMemory
 from rivven.log.wal import WriteAheadLog
@@ -84,6 +83,14 @@ class NoEvents:
 
     def recovery_truncated(self, size: int) -> None:
         pass
+
+
+class ResumePoints(Protocol):
+    """What logs tell `resume_saver.ResumeSaver`. The arguments' types are built on this module."""
+
+    def note(self, store: Any, writer: Any) -> None: ...
+    def forget(self, store: Any) -> None: ...
+    def close(self) -> None: ...
 
 
 class BatchOpener(Protocol):
@@ -184,6 +191,9 @@ class LogContext:
         "writer",
     )
 
+    resume_saver: ResumePoints
+    """The directory sets it, because it works on whole logs."""
+
     def __init__(
         self,
         files: Files,
@@ -241,7 +251,6 @@ class LogContext:
         durable_ends.attach(threads, self.janitor)
         root = partitions_path.rpartition("/")[0]
         self.epoch_saver = EpochSaver(PatientFiles(files, cache), root, threads, committer)
-        self.resume_saver = ResumeSaver(self)
         self.wal = WriteAheadLog(self, limits.wal_file_bytes, limits.reserve_bytes, entropy, directory_id)
         self._closed = False
         self._unstoppable = Tasks()

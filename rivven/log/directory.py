@@ -83,6 +83,7 @@ from rivven.log.partition_files import NEVER_SAVED, UNKNOWN, OpenedPartition, Op
 from rivven.log.partition_log import PartitionLog
 from rivven.log.partition_notes import PartitionNotes
 from rivven.log.recovery import recover
+from rivven.log.resume_saver import ResumeSaver
 from rivven.log.timestamp_lookup import ThreadBatchOpener
 from rivven.types import PartitionById
 from rivven.workers.threads import Threads, run_on_worker
@@ -220,6 +221,7 @@ class LogDirectory:
             entropy,
             state.identity.directory_id,
         )
+        context.resume_saver = ResumeSaver(context)
         directory = cls(path, context, lock, state)
         directory._remove_leftovers()
         directory._space.start()

@@ -99,7 +99,7 @@ class ResumePoint(NamedTuple):
     """In a point that an unfinished recovery has left, the producers are missing or lag behind."""
 
     prefix: SegmentPrefix
-    index: SegmentIndex
+    segment_index: SegmentIndex
     producers: ProducersAt | None
 
 
@@ -117,7 +117,7 @@ def encode(point: ResumePoint, segment_fingerprint: int) -> bytes:
         offset, producers, aborted = point.producers
         snapshot = producers.encode()
         flags = WITH_TRANSACTIONS if producers.transactions else 0
-    parts = point.index.encode_offsets(), point.index.encode_times(), snapshot, aborted
+    parts = point.segment_index.encode_offsets(), point.segment_index.encode_times(), snapshot, aborted
     head = _head.pack(*point.prefix, segment_fingerprint, offset, *map(len, parts))
     return framed_file.encode(RESUME_MAGIC, RESUME_VERSION, b"".join((head, *parts)), flags)
 
@@ -171,7 +171,7 @@ def _decode(flags: int, payload: bytes, producers_max: int) -> tuple[ResumePoint
 def skip_prefix(segment: Segment, point: ResumePoint) -> None:
     """Accounts for the batches before the point as if a scan had added them. Reads must check them."""
     prefix = point.prefix
-    segment.index = point.index
+    segment.index = point.segment_index
     segment.end_position = segment.unchecked_end = prefix.position
     segment.first_timestamp = prefix.first_timestamp
     segment.max_timestamp = prefix.max_timestamp

@@ -11,17 +11,15 @@ The producers' state is known only at the log's end, which in a busy log is neve
 from __future__ import annotations
 
 from functools import partial
-from typing import TYPE_CHECKING, NamedTuple
+from typing import NamedTuple
 
 from rivven.log import resume_point
+from rivven.log.context import LogContext
 from rivven.log.resume_point import ProducersAt, ResumePoint, SegmentPrefix
 from rivven.log.segment import Segment
+from rivven.log.store import LogStore
+from rivven.log.writer import LogWriter
 from rivven.workers.threads import Cancellable
-
-if TYPE_CHECKING:
-    from rivven.log.context import LogContext
-    from rivven.log.store import LogStore
-    from rivven.log.writer import LogWriter
 
 FIRST_ROUND_SECONDS = 1.0
 """The time until a round begins in a directory that was idle."""
