@@ -80,6 +80,7 @@ class PartitionLog(LogStore):
         """
         self.writer.close()
         super().delete()
+        self.context.resume_saver.remove(self)
         stand_in = LogStore(self.context, self.topic_id, self.partition, self.config, self.checkpoint_entry)
         stand_in.deleted = True
         stand_in.offline_reason = self.offline_reason

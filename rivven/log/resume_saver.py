@@ -75,7 +75,7 @@ class ResumeSaver:
         self._context = context
         self._written: dict[LogStore, LogWriter] = {}
         """The logs for the next round."""
-        self._round: list[tuple[LogStore, LogWriter]] = []
+        self._round: dict[LogStore, LogWriter] = {}
         self._taken: dict[LogStore, TakenPoint] = {}
         self._seen_ends: dict[LogStore, int] = {}
         """Where the logs in `_taken` ended at their last visit."""
@@ -85,6 +85,8 @@ class ResumeSaver:
 
     def note(self, store: LogStore, writer: LogWriter) -> None:
         """Has the next round visit this log."""
+        if store.deleted:
+            return
         self._written[store] = writer
         if not self._active:
             self._active = True
@@ -95,14 +97,19 @@ class ResumeSaver:
         self._taken.pop(store, None)
         self._seen_ends.pop(store, None)
 
+    def remove(self, store: LogStore) -> None:
+        """Lets go of a deleted log, so that its memory is freed at once."""
+        self._written.pop(store, None)
+        self._round.pop(store, None)
+        self.forget(store)
+
     def close(self) -> None:
         self._active = True
         if self._timer is not None:
             self._timer.cancel()
 
     def _begin_round(self) -> None:
-        self._round = list(self._written.items())
-        self._written.clear()
+        self._round, self._written = self._written, {}
         self._active = bool(self._round)
         if self._active:
             self._go_on()
@@ -115,7 +122,7 @@ class ResumeSaver:
             if not self._round:
                 self._timer = context.threads.later(ROUND_SECONDS, self._begin_round)
                 return
-            store, writer = self._round.pop()
+            store, writer = self._round.popitem()
             if unsaved_bytes(store) < UNSAVED_BYTES_MIN:
                 self.forget(store)
                 continue
