@@ -154,6 +154,7 @@ SERIES = [
     ("fuzz/test_fuzz_frames.py", "log/encryption native/", 1, 15),
     ("fuzz/test_fuzz_protocol.py", "protocol", 1, 15),
     ("fuzz/test_fuzz_rules.py", "rules", 1, 15),
+    ("properties/rules/test_flattened_documents.py", "rules", 100, 1_000),
     ("properties/rules/test_json_walker.py", "rules", 500, 5_000),
     ("unit/log/test_bulk_append.py", LOG, 100, 1_000),
     ("unit/log/encryption/test_frame_runs.py", "log/encryption native/", 500, 5_000),

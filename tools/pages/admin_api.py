@@ -147,7 +147,8 @@ After 428, [ask a broker](interop.md) for the `realm` of `rivven:admin`, and rep
   After `REQUEST_TIMED_OUT` the change may have been made.
 - With the header `Rivven-Quorum: required`, such a node gives that 503 at once, also for a GET.
 - A node answers with `Connection: close` while more than half of its
-  connections, or of your address's, are in use; for a tenant, from a quarter on. Idle clients then lock nobody out.
+  connections, or of your address's, are in use; for a tenant, from a quarter on.
+  Idle clients then lock nobody out.
 - Removing or replacing a node answers with the header `Rivven-Warning` if its audit trail
   [is not saved](../secure/audit.md#save-a-nodes-trail), also in a dry run.
 - With the header `Rivven-Node: 2`, any other node of a cluster answers 421 and does nothing.
