@@ -54,6 +54,7 @@ from rivven_keys.provider import (
     WrappedKey,
     associated_data,
 )
+from rivven_shared.tls_sockets import isolate_failures as isolate_tls_failures
 
 __all__ = [
     "AclSource",
@@ -105,5 +106,6 @@ __all__ = [
     "Verdict",
     "WrappedKey",
     "associated_data",
+    "isolate_tls_failures",
     "report_step",
 ]

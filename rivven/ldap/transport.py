@@ -17,7 +17,7 @@ from typing import Any, Final
 
 import ldap
 
-from rivven_shared.tls_sockets import isolate_failures
+from rivven.plugins import isolate_tls_failures
 
 _NOWHERE: Final = "ldapi://%2Fdev%2Fnull"
 """libldap connects to its URL by itself once it has lost its socket. Nobody can listen on this one."""
@@ -38,7 +38,7 @@ def connect(host: str, port: int, timeout_secs: float) -> socket.socket:
 def start_tls(server: socket.socket, host: str, ca_path: Path | None, timeout_secs: float) -> ssl.SSLSocket:
     """Verifies the certificate and its name. The time-out bounds the whole handshake."""
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
-    isolate_failures(context)
+    isolate_tls_failures(context)
     context.minimum_version = ssl.TLSVersion.TLSv1_2
     context.set_ciphers(_CIPHERS)
     context.verify_flags |= ssl.VERIFY_X509_PARTIAL_CHAIN  # An intermediate authority needs no root.
