@@ -15,9 +15,12 @@ def test_no_source_takes_keys_from_rustls_or_encrypts_by_itself():
     sources = {path.name: path.read_text() for path in NATIVE.glob("src/**/*.rs")}
     assert "process_tls_records" in "".join(sources.values())
     found = [(name, match[0]) for name, text in sources.items() for match in WAYS_TO_THE_KEYS.finditer(text)]
-    assert found == []
+    assert found == [("frames.rs", "aead")]
+    # That module decrypts stored batches. It knows nothing of TLS, and TLS nothing of it.
+    assert not re.search(r"rustls|tls_|seal_", sources.pop("frames.rs"))
+    assert [name for name, text in sources.items() if re.search(r"frames::|FrameKey", text)] == ["lib.rs"]
 
 
-def test_rustls_is_the_only_crate_with_cryptography():
+def test_rustls_and_its_own_ciphers_are_the_only_crates_with_cryptography():
     crates = tomllib.loads((NATIVE / "Cargo.toml").read_text())["dependencies"]
-    assert set(crates) == {"raft", "protobuf", "slog", "pyo3", "rustls"}
+    assert set(crates) == {"raft", "protobuf", "slog", "pyo3", "rustls", "aws-lc-rs"}

@@ -34,6 +34,7 @@ class Recording:
 
     def __init__(self, sealer: Sealer, key: bytes, used: dict[tuple[bytes, bytes], int]) -> None:
         self._sealer = sealer
+        self.compiled = sealer.compiled
         self._key = key
         self._used = used
 

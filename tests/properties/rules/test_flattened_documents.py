@@ -12,6 +12,7 @@ from rivven.schemas.schema import SchemaSource, format_of
 from tests.seeds import seeds
 from tests.unit.rules.harness import Rules, prefixed, shape
 
+SEEDS = seeds(10)
 NAMES = ("a", "b", "card", "é")
 SCHEMAS = {
     "AVRO": json.dumps(
@@ -72,7 +73,7 @@ def texts_in(masked):
     return set(re.findall(rb"<[0-9]+>", masked))
 
 
-@pytest.mark.parametrize("seed", seeds(10))
+@pytest.mark.parametrize("seed", SEEDS)
 @pytest.mark.parametrize("when", ["read", "write"])
 def test_no_masked_value_shows_in_a_nested_or_a_flattened_document(seed, when):
     rng = random.Random(seed)

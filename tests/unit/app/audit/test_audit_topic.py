@@ -19,7 +19,9 @@ READERS = {
 
 
 @pytest.mark.parametrize("reader", READERS)
-def test_newest_audit_topic_record_is_found_inside_a_large_encrypted_batch(reader):
+def test_newest_audit_topic_record_is_found_inside_a_large_encrypted_batch(reader, monkeypatch):
+    # The compiled code would return one buffer.
+    monkeypatch.setattr("rivven.log.encryption.sealing._compiled_key_type", lambda: None)
     config, keys = KINDS[1]
     config = replace(config, segment_bytes=1 << 20)
     lines = [json.dumps({"sequence": n, "previous": "", "timestamp": ""}).encode() for n in range(501, 701)]

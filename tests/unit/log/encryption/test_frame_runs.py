@@ -21,6 +21,7 @@ from tests.unit.log.encryption.frame_twins import START, UNLIMITED, Twins, batch
 from tests.unit.log.harness import TOPIC
 
 needs_the_package = pytest.mark.cluster
+SEEDS = seeds(3)
 SIZES = (0, 1, 15, 16, 17, 200, 3900, 4100, 20_000)
 
 
@@ -77,7 +78,7 @@ def test_frame_opens_only_at_its_position_in_its_segment_and_with_its_key(twins)
 
 
 @needs_the_package
-@pytest.mark.parametrize("seed", seeds(3))
+@pytest.mark.parametrize("seed", SEEDS)
 def test_compiled_code_and_its_twin_agree_on_random_runs(twins, seed):
     chance = random.Random(seed)
     for _ in range(60):
