@@ -159,7 +159,13 @@ def _collect_frames(
     """Takes as many frames as fit, from the window's first. Returns None if that one cannot be read now."""
     first_offset, last, size = window.first_frame()
     next_size = size - FRAME_OVERHEAD_BYTES
-    if last >= request.upper_bound or (next_size > request.max_bytes and not request.at_least_one):
+    if next_size > request.max_bytes and not request.at_least_one:
+        return SegmentRead(request.empty_result, window.position)
+    if last >= request.upper_bound:
+        if not window.fill(size, 0):
+            return None
+        # Decrypting proves the offsets, or a reader would wait forever before one that damage has raised.
+        decrypt_frame_at(seal, window.position, window.data[:size])
         return SegmentRead(request.empty_result, window.position)
     batches = DecryptedBatches(
         max(next_size, min(request.max_bytes, bytes_max)), frames_max, request.upper_bound

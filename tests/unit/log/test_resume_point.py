@@ -9,10 +9,12 @@ import pytest
 from rivven.config.topic_settings import TopicConfig
 from rivven.errors import StorageFailed
 from rivven.log import recovery, resume_saver
+from rivven.log.encryption.sealing import FRAME_OVERHEAD_BYTES
 from rivven.log.offline.verify import verify
 from rivven.log.producer_replay import ProducerReplay
 from rivven.log.resume_point import RESUME_NAME, UNFINISHED_NAME
 from rivven.log.segment import segment_path
+from rivven.remote.upload_source import read_next_piece
 from rivven.testing.files import Fault, PowerCut
 from rivven.testing.segment_keys import StaticSegmentKeys
 from tests.unit.log.harness import DIRECTORY, ROOT, batch_of, broker
@@ -112,6 +114,32 @@ def test_damage_in_skipped_batches_is_reported_when_it_is_read(at, max_bytes):
                 found = found or b.run(reader.read_from_disk(offset, max_bytes, BATCHES, at_least_one=True))
                 offset = found.next_offset
         assert f"{SEGMENT}, position {20 * SIZE}" in b.log.offline_reason
+
+
+READERS = {
+    "fetch": lambda log: log.reader.read_from_disk(21, 1, BATCHES, at_least_one=True),
+    "lookup by time": lambda log: log.reader.offset_for_timestamp(0, BATCHES),
+    "upload": lambda log: read_next_piece(log, 21, BATCHES, 1),
+}
+
+
+@pytest.mark.parametrize(
+    ("at", "bit"), [(7, 0x40), (7, 1), (26, 0x40), (500, 1)], ids=["raised", "lowered", "delta", "record"]
+)
+@pytest.mark.parametrize("sealed", [False, True])
+@pytest.mark.parametrize("reader", READERS)
+def test_every_reader_reports_a_damaged_skipped_batch_that_it_begins_with(reader, sealed, at, bit):
+    setup = {"config": TopicConfig(encryption_enabled=sealed), "keys": StaticSegmentKeys(1, 1)}
+    files = killed(**setup)
+    content = bytearray(files.content(SEGMENT))
+    size, header_at = (SIZE + FRAME_OVERHEAD_BYTES, 16) if sealed else (SIZE, 0)
+    content[-(BATCHES - 21) * size + header_at + at] ^= bit
+    files.put(SEGMENT, content)
+    with broker(files, **setup) as b:
+        b.log.advance_start(21)
+        with pytest.raises(StorageFailed):
+            b.run(READERS[reader](b.log))
+        assert not b.log.online
 
 
 def test_segment_that_is_shorter_than_its_resume_point_is_reported_at_the_start():
