@@ -64,6 +64,8 @@ class RecoveryProgress:
             "%s: recovery has checked %d of %d MiB", segment.data.path, segment.end_position >> 20, size >> 20
         )
         if prefix is not None:
+            if self._resumed is None:  # A crash could bring back a point from before a truncation.
+                resume_point.discard_beyond(self._files, self._plan.directory, prefix.next_offset)
             self._save(segment, prefix, self.producers)
 
     def replaying(self, segment: Segment, prefix: SegmentPrefix) -> ReplayProgress:

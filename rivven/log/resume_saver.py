@@ -154,7 +154,8 @@ class ResumeSaver:
     def _save(self, store: LogStore, segment: Segment, point: ResumePoint) -> None:
         """Runs on the janitor, and so before any truncation that begins later."""
         context = self._context
-        size = 0 if context.stopping else resume_point.save(context.files, store.path, segment, point)
+        obsolete = context.stopping or store.deleted  # A new replica may have the directory by now.
+        size = 0 if obsolete else resume_point.save(context.files, store.path, segment, point)
         context.threads.post(partial(self._saved, segment, point.prefix.position, size))
 
     def _saved(self, segment: Segment, position: int, size: int) -> None:

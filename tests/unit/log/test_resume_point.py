@@ -8,7 +8,7 @@ import pytest
 
 from rivven.config.topic_settings import TopicConfig
 from rivven.errors import StorageFailed
-from rivven.log import recovery, resume_saver
+from rivven.log import recovery, resume_point, resume_saver
 from rivven.log.encryption.sealing import FRAME_OVERHEAD_BYTES
 from rivven.log.offline.verify import verify
 from rivven.log.producer_replay import ProducerReplay
@@ -171,6 +171,35 @@ def test_truncation_removes_a_resume_point_beyond_it(end, stays):
         b.run(b.log.replica_writer.truncate_to(end))
         assert b.files.exists(POINT) == stays
         assert b.log.usable().producers.get(7).last_offset == end - 1
+
+
+def test_long_truncation_durably_removes_the_point_before_it_saves_its_progress(monkeypatch):
+    monkeypatch.setattr("rivven.log.recovery_progress.STEP_BYTES", 10 * SIZE)
+    with broker() as b:
+        fill(b)
+        idle(b)
+        b.log.high_watermark = lambda: 0
+        save, found = resume_point.save, []
+
+        def saving(*arguments):
+            found.append(b.files.exists(POINT))
+            return save(*arguments)
+
+        monkeypatch.setattr(resume_point, "save", saving)
+        b.run(b.log.replica_writer.truncate_to(BATCHES - 1))
+        assert found[:2] == [False, True]  # A save does not sync the directory, so it must not replace it.
+
+
+def test_point_of_a_deleted_log_is_not_saved_in_the_directory_of_its_successor():
+    with broker() as b:
+        fill(b)
+        log = b.log
+        saver = log.context.resume_saver
+        taken = saver._durable_point(log, log.writer)
+        point = taken.with_index()
+        log.delete()  # The files stay, and stand for those of a new replica.
+        saver._save(log, taken.segment, point)
+        assert not b.files.exists(POINT)
 
 
 def test_point_that_was_taken_before_a_failed_write_is_never_saved():
