@@ -6,6 +6,8 @@ from rivven.errors import ErrorCode
 from rivven.log.resume_point import RESUME_NAME
 from tests.conformance.client import Client, batch
 from tests.shipped.broker import ShippedBroker
+from tests.shipped.command import execute
+from tests.shipped.earlier import RELEASED, program_of
 
 QUICK = "from rivven.log import checkpoint\ncheckpoint.CHECKPOINT_SECONDS = 0.1"
 
@@ -32,3 +34,33 @@ def test_start_after_a_kill_knows_the_producers_and_reports_skipped_damage_at_a_
             assert (repeated.error_code, repeated.base_offset) == (0, 0)
             assert client.fetch(topic, 0).error_code == ErrorCode.KAFKA_STORAGE_ERROR
         assert broker.logs(f"{segment}, position")
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("end", ["stop", "kill"])
+def test_last_release_in_between_removes_the_resume_point_and_loses_nothing(tmp_path, end):
+    released, values = program_of(RELEASED, tmp_path), [bytes([number]) * 50_000 for number in range(3)]
+    with ShippedBroker(tmp_path).patch(QUICK, after_imports=True) as broker:
+        this = broker.program
+        with Client(broker.connection()) as client:
+            topic = client.create_topic()
+            point = broker.data / "partitions" / f"{client.topic_id(topic)}-0" / RESUME_NAME
+            producer_id, epoch = client.producer_id()
+            sent = [
+                batch(value, producer_id=producer_id, producer_epoch=epoch, base_sequence=number)
+                for number, value in enumerate(values)
+            ]
+            assert client.produce(topic, sent[0]).base_offset == 0
+        broker.until(point.exists)
+        getattr(broker, end)()
+        verified = execute([released, "log", "verify", broker.data])
+        assert verified.returncode == 0, verified.stdout + verified.stderr
+        broker.program = released
+        with Client(broker.start().connection()) as client:
+            assert [client.produce(topic, each).base_offset for each in sent[:2]] == [0, 1]
+        broker.kill()
+        assert not point.exists()
+        broker.program = this
+        with Client(broker.start().connection()) as client:
+            assert [client.produce(topic, each).base_offset for each in sent] == [0, 1, 2]
+            assert client.values(topic) == values
