@@ -30,6 +30,8 @@ from rivven.log.segment import Segment
 from rivven.log.segment_scan import Hole
 
 RESUME_NAME = "resume-point.tmp"
+SKIPPED_NAME = "skipped-batches.tmp"
+"""The file of `skipped_batches`."""
 UNFINISHED_NAME = "next-resume-point.tmp"
 RESUME_MAGIC = b"RVRE"
 RESUME_VERSION = 1

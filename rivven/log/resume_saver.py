@@ -135,7 +135,11 @@ class ResumeSaver:
 
     def _durable_point(self, store: LogStore, writer: LogWriter) -> TakenPoint | None:
         """Returns the newest point that may be saved now, and takes one for later if that is not the end."""
-        end = store.log_end_offset
+        loaded, end = store.usable(), store.log_end_offset
+        if loaded.saved_recovery_point < loaded.active.base_offset:
+            # Until the checkpoint has passed the roll, a start needs the point of the segment before.
+            self._context.checkpoints.note(store)
+            return None
         if is_durable(store, end):
             self.forget(store)
             return TakenPoint.at_end(store)
@@ -144,7 +148,7 @@ class ResumeSaver:
             self._context.committer.mark_dirty(writer)
         self._seen_ends[store] = end
         taken = self._taken.get(store)
-        if taken is not None and taken.segment is not store.usable().active:
+        if taken is not None and taken.segment is not loaded.active:
             taken = None  # The log was rolled or truncated.
         if taken is not None and not is_durable(store, taken.prefix.next_offset):
             return None

@@ -2,20 +2,67 @@
 
 Other reads of a plain segment check no checksum. A fetch from a sealed segment needs nothing here, because it
 authenticates each batch. Searches go by the headers alone, so they need `checked_headers` in both.
+
+The file `skipped-batches.tmp` keeps the plain ranges for later starts, which do not read them either.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator
+import struct
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import suppress
 
+from rivven.log import framed_file
 from rivven.log.batch_order import NO_LIMIT, offset_fault
 from rivven.log.batch_search import ReadRequest, SegmentRead
 from rivven.log.encryption_header import headers_from, load_header
-from rivven.log.files import FileCache
+from rivven.log.files import FileCache, Files
+from rivven.log.framed_file import FormatTooNew, FramedFileDamaged
 from rivven.log.partition_notes import PartitionNotes
+from rivven.log.resume_point import SKIPPED_NAME, fingerprint
 from rivven.log.segment import Segment
 from rivven.log.segment_scan import BatchDamaged, scan
 from rivven.records.batch import BatchHeader
+
+SKIPPED_MAGIC = b"RVSB"
+SKIPPED_VERSION = 1
+
+_range = struct.Struct(">qqI")
+"""A segment's base offset, the position up to which it was skipped, and its fingerprint there."""
+
+
+def carry_over(
+    files: Files, cache: FileCache, directory: str, names: Sequence[str], segments: Sequence[Segment]
+) -> None:
+    """Marks what earlier starts have skipped, and saves that with what this one has. Raises OSError.
+
+    The file is not synced, because that would delay a start for each partition. If a power failure takes it,
+    the range of an active segment comes back with the resume point.
+    """
+    path = f"{directory}/{SKIPPED_NAME}"
+    ranges = [(each, each.unchecked_end) for each in segments if needs_check(each, 0)]
+    saved = b""
+    if SKIPPED_NAME in names:
+        with suppress(FramedFileDamaged, FormatTooNew):
+            saved = (framed_file.read(files, path, SKIPPED_MAGIC, SKIPPED_VERSION) or (0, b""))[1]
+    by_base = {each.base_offset: each for each in segments} if saved else {}
+    for base, end, expected in _range.iter_unpack(saved):
+        segment = by_base.get(base)
+        if segment is None or segment.unchecked_end or end > segment.written_position:
+            continue
+        # A segment with another fingerprint was rewritten, which checks every batch.
+        if fingerprint(cache.get(segment.data), end, segment.holes) == expected:
+            segment.unchecked_end = end
+            ranges.append((segment, end))
+    current = b"".join(
+        _range.pack(segment.base_offset, end, fingerprint(cache.get(segment.data), end, segment.holes))
+        for segment, end in sorted(ranges, key=lambda each: each[0].base_offset)
+    )
+    with suppress(OSError):  # A full disk must not keep the log from opening.
+        if not current and SKIPPED_NAME in names:
+            files.remove(path)
+        elif current != saved:
+            framed_file.write_whole(files, path, framed_file.encode(SKIPPED_MAGIC, SKIPPED_VERSION, current))
 
 
 def needs_check(segment: Segment, position: int) -> bool:

@@ -116,6 +116,45 @@ def test_damage_in_skipped_batches_is_reported_when_it_is_read(at, max_bytes):
         assert f"{SEGMENT}, position {20 * SIZE}" in b.log.offline_reason
 
 
+@pytest.mark.parametrize("clean", [True, False], ids=["stopped", "killed"])
+@pytest.mark.parametrize("rolled", [False, True], ids=["active", "closed"])
+def test_damage_in_skipped_batches_is_still_reported_after_another_start(clean, rolled):
+    config = TopicConfig(segment_bytes=BATCHES * SIZE + 10)
+    files = killed(config=config)
+    content = bytearray(files.content(SEGMENT))
+    content[20 * SIZE + 500] ^= 0x40
+    files.put(SEGMENT, content)
+    with broker(files, config) as b:
+        fill(b, BATCHES, BATCHES * rolled)
+        idle(b)
+        if clean:
+            b.stop()
+    with broker(b.files, config) as b:
+        assert b.log.online
+        assert b.log.reader.read(20, 1, BATCHES, at_least_one=True) is None
+        with pytest.raises(StorageFailed):
+            b.run(b.log.reader.read_from_disk(20, 1, BATCHES, at_least_one=True))
+        assert f"{SEGMENT}, position {20 * SIZE}" in b.log.offline_reason
+
+
+def test_kill_soon_after_a_roll_does_not_read_the_closed_segment_again(work):
+    def wait(seconds):
+        for _ in range(seconds):
+            b.threads.advance(1)
+
+    config = TopicConfig(segment_bytes=(BATCHES + 2) * SIZE + 10)
+    with broker(config=config) as b:
+        fill(b)
+        wait(60)
+        fill(b, BATCHES, 1)
+        wait(10)  # The checkpoint has just been written, and the saver's round comes before the next one.
+        fill(b, BATCHES + 1)
+        wait(3)
+    with broker(b.files, config) as b:
+        assert b.log.log_end_offset == 2 * BATCHES + 1
+        assert min(work[0]) == BATCHES
+
+
 READERS = {
     "fetch": lambda log: log.reader.read_from_disk(21, 1, BATCHES, at_least_one=True),
     "lookup by time": lambda log: log.reader.offset_for_timestamp(0, BATCHES),
