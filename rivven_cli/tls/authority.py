@@ -16,7 +16,6 @@ from cryptography import x509
 from cryptography.hazmat.primitives.serialization import Encoding
 
 from rivven.tls import pki
-from rivven.tls.crls import TokensEnded, issuers_in, tokens_ended_by
 from rivven.tls.pki import Authority
 from rivven_cli.exits import CommandFailed, Exit
 from rivven_cli.output import dry_run_option, output_option, report_dry_run, show_one, warn
@@ -45,11 +44,6 @@ REASONS = {
     "cessation-of-operation": "cessation_of_operation",
     "affiliation-changed": "affiliation_changed",
     "privilege-withdrawn": "privilege_withdrawn",
-}
-_TOKENS_ENDED = {
-    TokensEnded.NONE: "no token is revoked",
-    TokensEnded.OWN: "its holder's own tokens are revoked for good, and those made for others stay",
-    TokensEnded.ALL: "all tokens that are tied to it are revoked for good, also those made for others",
 }
 
 _STEM = re.compile(r"[A-Za-z0-9][A-Za-z0-9._@-]{0,100}", re.ASCII)
@@ -408,6 +402,7 @@ def crl(
     """
 
     from rivven.core.private_files import write_for_service
+    from rivven.tls.crls import issuers_in
 
     if reason is not None and not certificates:
         raise click.UsageError("--reason can only be used with --revoke.")
@@ -452,6 +447,8 @@ def _add_entry(
 
     One that is listed already gets the new reason only if that ends more, as when a superseded key is stolen.
     """
+    from rivven.tls.crls import tokens_ended_by
+
     new = pki.revoked_entry(certificate, _revocation_reason(reason), now)
     earlier = [entry for entry in entries if entry.serial_number == certificate.serial_number]
     ended, before = tokens_ended_by(new), max(map(tokens_ended_by, earlier), default=None)
@@ -463,12 +460,17 @@ def _add_entry(
     return _effect_on_tokens(certificate, ended)
 
 
-def _effect_on_tokens(certificate: x509.Certificate, ended: TokensEnded) -> str:
-    if not pki.is_authority(certificate):
-        return _TOKENS_ENDED[ended]
-    if ended is TokensEnded.ALL:
+def _effect_on_tokens(certificate: x509.Certificate, ended: int) -> str:
+    from rivven.tls.crls import TokensEnded
+
+    is_authority = pki.is_authority(certificate)
+    if ended == TokensEnded.ALL and is_authority:
         return "all tokens of this CA's certificates are revoked for good, unless a valid CA has its name"
-    return _TOKENS_ENDED[TokensEnded.NONE]
+    if ended == TokensEnded.ALL:
+        return "all tokens that are tied to it are revoked for good, also those made for others"
+    if ended == TokensEnded.OWN and not is_authority:
+        return "its holder's own tokens are revoked for good, and those made for others stay"
+    return "no token is revoked"
 
 
 def _dropped_attributes(cert_path: Path, new: x509.Certificate, authority: Authority) -> list[str]:

@@ -52,7 +52,6 @@ MAY_IMPORT_THE_BROKER = {
     "passwords.py",
     "query/output.py",
     "realm_notice.py",
-    "rules/commands.py",
     "schema/commands.py",
     "schema/records.py",
     "tls/authority.py",
