@@ -82,7 +82,9 @@ class FileSite:
         return self.web.get(f"/v1/tokens/{token['info']['id']}").json["state"]
 
     def members(self, role):
-        return self.rivven.json(f"role describe {role}")["members"]
+        """Those that are not suspended."""
+        described = self.rivven.json(f"role describe {role}")
+        return [each for each in described["members"] if each not in described.get("suspended_members", ())]
 
     def put_by_kafka(self, name, password, *bits):
         file = self.broker.connection().librdkafka_file(self.folder / "kafka.properties")

@@ -207,6 +207,8 @@ class TestShredding:
             return float(broker.metrics().partition("\nrivven_hot_tail_bytes ")[2].split()[0])
 
         name = admin.create_topic()
+        admin.produced(name, b"first")
+        admin.values(name)  # Only a log with a reader at its end is cached.
         for _ in range(8):  # The other topics of this broker hold less.
             admin.produced(name, bytes(500_000))
         assert held() > 4_000_000
