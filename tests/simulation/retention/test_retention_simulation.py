@@ -253,7 +253,15 @@ class History:
         await self.restore()
         await self.work([EVENTS, STATE, CACHE], 3)
         await self.restart()
+        await self.fill_cache_until_an_early_roll()
         await self.run_out()
+
+    async def fill_cache_until_an_early_roll(self):
+        """The random writes nearly always cause one."""
+        for _ in range(20):
+            if not self.done["early rolls"]:
+                await self.write(CACHE, [self.world.now_ms()] * BURST)
+                await asyncio.sleep(0.5)
 
     async def run_briefly(self, _world):
         """One compacted topic, until half of its records have expired."""
