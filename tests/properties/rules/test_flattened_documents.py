@@ -2,6 +2,7 @@
 
 import itertools
 import json
+import operator
 import random
 import re
 
@@ -89,10 +90,12 @@ def test_no_masked_value_shows_in_a_nested_or_a_flattened_document(seed, when):
 
         clear = shown(json.dumps({"tree": nested}).encode())
         assert clear.isdisjoint(text.encode() for _, text in chosen)
+        # A wildcard also stands for a whole dotted name, so it may mask more in the flattened form.
+        agrees = operator.le if any("*" in mask.fields[0] for mask in masks) else operator.eq
         flat = flattened(rng, nested, 1)
         for form in (flat, flattened(rng, nested, 0.5), flattened(rng, nested, 0.8, "[{}]")):
             for tree in (form, json.dumps(form)):
-                assert shown(json.dumps({"tree": tree}).encode()) == clear, (masks, tree)
+                assert agrees(shown(json.dumps({"tree": tree}).encode()), clear), (masks, tree)
         for number, kind in enumerate(SCHEMAS, 1):
             payload = format_of(kind).encode(SchemaSource(kind, SCHEMAS[kind]), {"tree": flat})
-            assert shown(prefixed(number, payload)) == clear, (masks, kind, flat)
+            assert agrees(shown(prefixed(number, payload)), clear), (masks, kind, flat)
