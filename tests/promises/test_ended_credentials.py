@@ -68,7 +68,9 @@ def test_ended_credential_ends_all_that_was_made_with_it(places, ending, realm):
 
         way.end(place, holder.facts)
 
-        sessions = [works for name, works in checks.items() if name.endswith("kafka_session")]
+        # The Admin API reloads its TLS files by itself, so it may get a CRL after the Kafka listener.
+        awaited = "_session" if ending.startswith("crl") else "kafka_session"
+        sessions = [works for name, works in checks.items() if name.endswith(awaited)]
         place.site.broker.until(lambda: not any(works() for works in sessions))
         assert [name for name, works in checks.items() if works()] == []
         listed = {token["id"]: token for token in done(place.admin, "GET", "/v1/tokens?limit=1000")["items"]}
