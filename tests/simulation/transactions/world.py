@@ -204,7 +204,7 @@ class World:
     def __init__(self, seed):
         self.seed, self.random, self.numbers = seed, random.Random(seed), itertools.count(1)
         self.attempts, self.stormy, self.tasks = {}, True, Tasks()
-        self.began, self.given_up, self.mistimed = {}, set(), []
+        self.began, self.states, self.given_up, self.mistimed = {}, {}, set(), []
 
     def run(self):
         """Returns the number of acknowledged commits. Raises Broken."""
@@ -321,8 +321,12 @@ class World:
     def time_transaction(self, known, load):
         """No timeout comes early. None comes late either, unless a coordinator has loaded it since."""
         key = known.transactional_id, known.started_ms
+        before = self.states.get((known.transactional_id, load), State.ONGOING)
+        self.states[known.transactional_id, load] = known.state
         if known.state is State.ONGOING:
-            self.began.setdefault(key, (self.loop.time(), known.producer, load))
+            # Dates stand still after a clock has leapt back, so two transactions may have one key.
+            if key not in self.began or before is not State.ONGOING:
+                self.began[key] = self.loop.time(), known.producer, load
         elif known.ending and key in self.began:
             began, producer, first_load = self.began[key]
             age_ms = 1000 * (self.loop.time() - began)
