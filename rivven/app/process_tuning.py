@@ -31,6 +31,7 @@ CALM_SECONDS = 10.0
 
 _M_TRIM_THRESHOLD = -1
 _M_MMAP_THRESHOLD = -3
+_M_ARENA_MAX = -8
 
 
 def raise_descriptor_limit() -> int:
@@ -63,10 +64,13 @@ def descriptor_limit() -> int:
 
 
 def bound_allocator() -> None:
-    """Fix glibc's mmap threshold, so that freed large buffers go back to the system.
+    """Keep glibc from holding on to freed buffers. Call it before any thread starts.
 
-    By default glibc raises the threshold, up to 32 MiB, once the first large block is freed. A burst of 15
-    MiB frames then leaves holes in the heap that stay resident.
+    By default glibc raises its mmap threshold, up to 32 MiB, once the first large block is freed. A burst of
+    15 MiB frames then leaves holes in the heap that stay resident.
+
+    It also gives each thread a heap of its own, whose free space no other thread can use. Our threads mostly
+    allocate under the interpreter lock, so they gain nothing by that, and share one heap instead.
     """
     try:
         mallopt = ctypes.CDLL(None).mallopt
@@ -74,6 +78,7 @@ def bound_allocator() -> None:
         return
     mallopt(_M_MMAP_THRESHOLD, MAPPED_BLOCK_BYTES)
     mallopt(_M_TRIM_THRESHOLD, 2 * MAPPED_BLOCK_BYTES)
+    mallopt(_M_ARENA_MAX, 1)
 
 
 async def trim_heap_after_floods(flooded: asyncio.Event, is_busy: Callable[[], bool]) -> None:

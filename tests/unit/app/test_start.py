@@ -5,7 +5,9 @@ import ctypes
 import errno
 import gc
 import json
+import platform
 import resource
+import subprocess
 import sys
 import weakref
 from pathlib import Path
@@ -139,6 +141,25 @@ async def test_heap_is_trimmed_once_after_a_flood_has_ended(monkeypatch: pytest.
     await until(lambda: trims)
     trimming.cancel()
     assert trims == [0]
+
+
+ALLOCATING_THREAD = """
+import ctypes, threading
+from rivven.app.process_tuning import bound_allocator
+bound_allocator()
+thread = threading.Thread(target=bytearray, args=(1 << 20,))
+thread.start()
+thread.join()
+ctypes.CDLL(None).malloc_stats()
+"""
+
+
+@pytest.mark.skipif(platform.libc_ver()[0] != "glibc", reason="only glibc has these settings")
+def test_threads_share_one_heap() -> None:
+    done = subprocess.run(
+        [sys.executable, "-c", ALLOCATING_THREAD], capture_output=True, text=True, check=True
+    )
+    assert done.stderr.count("Arena ") == 1
 
 
 def test_allocator_tuning_is_skipped_when_libc_has_no_mallopt(monkeypatch: pytest.MonkeyPatch) -> None:
