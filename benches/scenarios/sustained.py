@@ -7,7 +7,7 @@ import subprocess
 import time
 import traceback
 from collections.abc import Callable, Iterator, Mapping, Sequence
-from contextlib import ExitStack, closing, contextmanager
+from contextlib import AbstractContextManager, ExitStack, closing, contextmanager
 from dataclasses import dataclass
 from functools import partial
 from pathlib import Path
@@ -22,7 +22,6 @@ from benches.harness.sustained_loads import BY_NAME, START, Bench, Load, TakeTur
 from benches.harness.sustained_run import (
     ROUNDS,
     SECONDS,
-    TWO_PROCESSES,
     WARM_JIT_PERCENT,
     Measured,
     Run,
@@ -87,14 +86,18 @@ class Rounds:
 
     @contextmanager
     def _brokers(self, size: int) -> Iterator[dict[str, Deployment]]:
-        """These stay up for all loads."""
+        """These stay up for all loads, so that each has the same past when its memory is measured."""
         with ExitStack() as stack:
             brokers = {}
             if self.with_kafka:
                 brokers[KAFKA] = stack.enter_context(kafka_deployment(self.directory / f"kafka-{size}", size))
                 self.run.machine["kafka"] = brokers[KAFKA].side.name
             ours = rivven_deployment(OURS, self.directory / f"rivven-{size}", size)
-            yield brokers | {RIVVEN: stack.enter_context(ours)}
+            brokers[RIVVEN] = stack.enter_context(ours)
+            if self.beside:
+                other = rivven_deployment(self.beside, self.directory / f"beside-{size}", size)
+                brokers[self.beside.name] = stack.enter_context(other)
+            yield brokers
 
     def _starts(self, brokers: Mapping[str, Deployment]) -> None:
         def turn(node: start.Node, _: float) -> Turn:
@@ -104,6 +107,8 @@ class Rounds:
         turns = {}
         with ExitStack() as stack:
             for side, broker in brokers.items():
+                if side not in (KAFKA, RIVVEN) and START not in self.beside_rows:
+                    continue
                 node = start.Node(broker.connection, partial(broker.spawn, 1), partial(broker.stop, 1))
                 turns[side] = partial(turn, start.prepared(node))
                 stack.callback(broker.start, 1)
@@ -122,20 +127,16 @@ class Rounds:
             for side in sides:
                 with _attempt(f"{load.name}: preparing {side}", tools.restart):
                     broker = brokers.get(KAFKA if side == KAFKA_SYNCED else side)
-                    broker = broker or stack.enter_context(self._guest(load, side))
+                    broker = broker or stack.enter_context(self._two_processes(load))
                     bench = Bench(broker, SYNCING if side == KAFKA_SYNCED else {}, tools)
                     turns[side] = stack.enter_context(load.prepared(bench, self.seconds))
             with _attempt(f"{load.name}: warm-up", tools.restart):
                 self._warm_up(load, turns)
             self.take_rounds(load.name, sides, turns, recover)
 
-    @contextmanager
-    def _guest(self, load: Load, side: str) -> Iterator[Deployment]:
+    def _two_processes(self, load: Load) -> AbstractContextManager[Deployment]:
         """A further Rivven, which runs only during this load."""
-        candidate, processes = (OURS, 2) if side == TWO_PROCESSES else (self.beside, 1)
-        home = self.directory / f"{load.name}-{processes}"
-        with rivven_deployment(candidate, home, load.nodes, processes) as broker:
-            yield broker
+        return rivven_deployment(OURS, self.directory / f"{load.name}-processes", load.nodes, processes=2)
 
     def _warm_up(self, load: Load, turns: Mapping[str, TakeTurn]) -> None:
         """Run the load until Kafka's JIT rests, or without Kafka that of the clients."""
