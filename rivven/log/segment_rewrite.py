@@ -1,6 +1,6 @@
 """Reads closed segments batch by batch and writes a new one, encrypted or not, in a worker process.
 
-Compaction, re-encryption and erasure use it. They read a `SourceSegment` with `read_batches`, decide what
+Compaction, re-encryption and erasure use it. They read a `SourceSegment` with `read_in_order`, decide what
 stays, and give that to a `SegmentWriter` for the `Target`. Sources are never changed, and the broker puts the
 target in place only once it is complete and synced.
 
@@ -118,6 +118,31 @@ def read_batches(file: File, source: SourceSegment, position: int = 0) -> Iterat
             raise CorruptMessage(f"{source.path} at position {position}: {error.message}") from None
         position += size
         yield _new_read((batch, header, position))
+
+
+def read_in_order(file: File, source: SourceSegment, position: int = 0) -> Iterator[Read]:
+    """Like `read_batches`, but also checks that the offsets ascend and lie in the segment.
+
+    A plain batch's CRC leaves out its offset, and after a rewrite the gap that a damaged one leaves would be
+    permitted. A raised offset shows only at the next batch, so each batch waits for that.
+    """
+    if source.key is not None:
+        yield from read_batches(file, source, position)
+        return
+    expected, waiting = source.base_offset, None
+    for read in read_batches(file, source, position):
+        _, header, following = read
+        first = header.base_offset
+        last = first + header.last_offset_delta
+        if first < expected or last >= source.end_offset:
+            reason = f"after {expected - 1}" if first < expected else "is outside its segment"
+            at = following - header.size_bytes
+            raise CorruptMessage(f"{source.path} at position {at}: offset {first} {reason}")
+        if waiting is not None:
+            yield waiting
+        expected, waiting = last + 1, read
+    if waiting is not None:
+        yield waiting
 
 
 def batches_in(

@@ -18,7 +18,7 @@ from rivven.log.compaction.batch import Cleaned, CleaningRules, Kept, clean_abor
 from rivven.log.compaction.key_map import KeyMap
 from rivven.log.compaction.record_loops import map_records
 from rivven.log.files import Files
-from rivven.log.segment_rewrite import SegmentWriter, SourceSegment, Target, read_batches, target_cipher
+from rivven.log.segment_rewrite import SegmentWriter, SourceSegment, Target, read_in_order, target_cipher
 from rivven.records.batch import (
     NO_PRODUCER_ID,
     BatchHeader,
@@ -106,7 +106,7 @@ class CompactionPass:
         for segment in segments:
             if segment.end_offset <= first_dirty_offset:
                 continue
-            for batch, header, _ in read_batches(self._files.open(segment.path, "read"), segment):
+            for batch, header, _ in read_in_order(self._files.open(segment.path, "read"), segment):
                 if header.last_offset < first_dirty_offset:
                     continue
                 try:
@@ -201,7 +201,7 @@ class CompactionPass:
         removed = tombstones_removed = tombstones_end = 0
         max_timestamp = -1
         for segment in group:
-            for batch, header, _ in read_batches(self._files.open(segment.path, "read"), segment):
+            for batch, header, _ in read_in_order(self._files.open(segment.path, "read"), segment):
                 cleaned = self._clean(batch, header)
                 if self._time_is_up():
                     yield None

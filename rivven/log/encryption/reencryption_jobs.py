@@ -11,7 +11,7 @@ process, so `SourceSegment` and `Target` travel as plain tuples of their fields.
 from __future__ import annotations
 
 from rivven.log.files import Files, OsFiles
-from rivven.log.segment_rewrite import SegmentWriter, SourceSegment, Target, read_batches, target_cipher
+from rivven.log.segment_rewrite import SegmentWriter, SourceSegment, Target, read_in_order, target_cipher
 from rivven.log.segment_rewrite_keys import SourceFields, TargetFields
 from rivven.log.worker_files import report_sync_failures
 from rivven.records.stored_timestamps import with_true_timestamp
@@ -38,7 +38,7 @@ def copy_part(
     file = files.open(target.path, "write" if written else "new")
     writer = SegmentWriter(file, target_cipher(target), written)
     until = position + size
-    for batch, header, following in read_batches(files.open(source.path, "read"), source, position):
+    for batch, header, following in read_in_order(files.open(source.path, "read"), source, position):
         writer.add(with_true_timestamp(batch, header) or batch)
         position = following
         if position >= until:

@@ -23,7 +23,7 @@ from rivven.log.segment_rewrite import (
     SourceSegment,
     Target,
     batches_in,
-    read_batches,
+    read_in_order,
     target_cipher,
 )
 from rivven.log.segment_rewrite_keys import SourceFields, TargetFields
@@ -50,7 +50,7 @@ def find_listed(
     file = (files or OsFiles()).open(segment.path, "read")
     found = None
     over = True
-    for batch, header, next_position in read_batches(file, segment, position):
+    for batch, header, next_position in read_in_order(file, segment, position):
         position = next_position
         found = erasing.first_to_erase(batch, header)
         if found is not None or header.last_offset + 1 >= erasing.end:
@@ -82,7 +82,7 @@ def erase_part(
     writer = SegmentWriter(
         files.open(copy.path, "write" if position else "new"), target_cipher(copy), written
     )
-    for batch, header, following in read_batches(files.open(segment.path, "read"), segment, position):
+    for batch, header, following in read_in_order(files.open(segment.path, "read"), segment, position):
         kept = erasing.without_erased(batch, header)
         if kept is batch:
             # The copy loses the file that corrects wrong timestamps, so its headers must be right.
