@@ -95,7 +95,7 @@ def open_clean(files: Files, cache: FileCache, plan: OpenPlan) -> OpenedPartitio
     add_active_segment(segments, plan, notes, log_end)
     load_active(files, cache, segments[-1], plan)
     producers = restore_producers(files, cache, plan, segments, names, log_end, notes, clean=True)
-    carry_over(files, cache, directory, names, segments)
+    carry_over(files, cache, directory, names, segments, notes)
     return OpenedPartition(
         segments,
         producers,
@@ -192,7 +192,7 @@ class _Recovery:
         add_active_segment(kept, self._plan, self._notes, log_end)
         epochs = self._finish_truncation(kept, log_end)
         producers = self._restore_producers(kept, log_end, epochs)
-        carry_over(self._files, self._cache, self._directory, self._names, kept)
+        carry_over(self._files, self._cache, self._directory, self._names, kept, self._notes)
         return OpenedPartition(
             kept,
             producers,

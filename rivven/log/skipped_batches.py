@@ -3,7 +3,7 @@
 Other reads of a plain segment check no checksum. A fetch from a sealed segment needs nothing here, because it
 authenticates each batch. Searches go by the headers alone, so they need `checked_headers` in both.
 
-The file `skipped-batches.tmp` keeps the plain ranges for later starts, which do not read them either.
+The file `skipped-batches.tmp` keeps the ranges for later starts, which do not read them either.
 """
 
 from __future__ import annotations
@@ -11,6 +11,7 @@ from __future__ import annotations
 import struct
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import suppress
+from functools import partial
 
 from rivven.log import framed_file
 from rivven.log.batch_order import NO_LIMIT, offset_fault
@@ -32,32 +33,39 @@ _range = struct.Struct(">qqI")
 
 
 def carry_over(
-    files: Files, cache: FileCache, directory: str, names: Sequence[str], segments: Sequence[Segment]
+    files: Files,
+    cache: FileCache,
+    directory: str,
+    names: Sequence[str],
+    segments: Sequence[Segment],
+    notes: PartitionNotes,
 ) -> None:
     """Marks what earlier starts have skipped, and saves that with what this one has. Raises OSError.
 
-    The file is not synced, because that would delay a start for each partition. If a power failure takes it,
-    the range of an active segment comes back with the resume point.
+    The file is not synced, because that would delay a start for each partition. If a power failure or a full
+    disk leaves it incomplete, every segment counts as skipped.
     """
     path = f"{directory}/{SKIPPED_NAME}"
-    ranges = [(each, each.unchecked_end) for each in segments if needs_check(each, 0)]
-    saved = b""
-    if SKIPPED_NAME in names:
-        with suppress(FramedFileDamaged, FormatTooNew):
+    saved: bytes | None = b""
+    try:
+        if SKIPPED_NAME in names:
             saved = (framed_file.read(files, path, SKIPPED_MAGIC, SKIPPED_VERSION) or (0, b""))[1]
-    by_base = {each.base_offset: each for each in segments} if saved else {}
-    for base, end, expected in _range.iter_unpack(saved):
-        segment = by_base.get(base)
-        if segment is None or segment.unchecked_end or end > segment.written_position:
+    except (FramedFileDamaged, FormatTooNew):
+        saved = None
+    ranges = {base: (end, expected) for base, end, expected in _range.iter_unpack(saved or b"")}
+    current = b""
+    for segment in segments:
+        base = segment.base_offset
+        end, expected = (segment.written_position, None) if saved is None else ranges.get(base, (0, None))
+        end = min(max(end, segment.unchecked_end), segment.written_position)
+        if not end:
             continue
-        # A segment with another fingerprint was rewritten, which checks every batch.
-        if fingerprint(cache.get(segment.data), end, segment.holes) == expected:
-            segment.unchecked_end = end
-            ranges.append((segment, end))
-    current = b"".join(
-        _range.pack(segment.base_offset, end, fingerprint(cache.get(segment.data), end, segment.holes))
-        for segment, end in sorted(ranges, key=lambda each: each[0].base_offset)
-    )
+        found = fingerprint(cache.get(segment.data), end, segment.holes)
+        # A rewrite checks every batch. Another fingerprint alone proves none, because damage changes it too.
+        if found != expected and notes.reaches.get(base, base) > base and not segment.unchecked_end:
+            continue
+        segment.unchecked_end = end
+        current += _range.pack(base, end, found)
     with suppress(OSError):  # A full disk must not keep the log from opening.
         if not current and SKIPPED_NAME in names:
             files.remove(path)
@@ -99,24 +107,28 @@ def checked_read(
     indexed: int,
 ) -> SegmentRead | None:
     """Calls `read` with the last four arguments, and checks what it has read. Raises BatchDamaged too."""
+    check = partial(_check, cache, notes, segment, position, end, request.offset)
     try:
         found = read(position, end, request, indexed)
     except BatchDamaged as damage:  # A wrong length further up may have misled the read.
-        _check(cache, notes, segment, position, damage.position, request.offset)
+        check(damage.position)
         raise
-    _check(cache, notes, segment, position, end if found is None else found.position, request.offset)
+    check(end if found is None else found.position)
     return found
 
 
 def _check(
-    cache: FileCache, notes: PartitionNotes, segment: Segment, start: int, end: int, offset: int
+    cache: FileCache, notes: PartitionNotes, segment: Segment, start: int, size: int, offset: int, end: int
 ) -> None:
     """Checks the skipped batches that a read for `offset` has passed or taken, from position `start` to
-    `end`. Raises BatchDamaged and OSError.
+    `end` of a segment with `size` bytes. Raises BatchDamaged and OSError.
     """
     base = segment.base_offset
     expected = base if start == 0 else None
-    for position, header, _ in scan(segment.open(cache), start, segment.unchecked_end, holes=segment.holes):
+    # After a rewrite that has kept the fingerprint, `unchecked_end` may lie inside a batch.
+    for position, header, _ in scan(segment.open(cache), start, size, holes=segment.holes):
+        if position >= segment.unchecked_end:
+            return
         if expected is None:
             expected = min(header.base_offset, offset)
         if reason := offset_fault(notes, header, segment_base=base, expected=expected, limit=NO_LIMIT):

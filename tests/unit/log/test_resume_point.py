@@ -125,6 +125,7 @@ def test_damage_in_skipped_batches_is_still_reported_after_another_start(clean, 
     content[20 * SIZE + 500] ^= 0x40
     files.put(SEGMENT, content)
     with broker(files, config) as b:
+        assert b.log.usable()  # Without a write, nothing else would make this start recover the log.
         fill(b, BATCHES, BATCHES * rolled)
         idle(b)
         if clean:
