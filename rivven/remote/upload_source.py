@@ -11,6 +11,7 @@ A read may also load a closed segment's index, which `index_memory.touch` then m
 from __future__ import annotations
 
 from functools import partial
+from itertools import islice
 from typing import NamedTuple
 
 from rivven.errors import StorageFailed
@@ -22,7 +23,7 @@ from rivven.log.files import Buffer
 from rivven.log.partition_log import PartitionLog
 from rivven.log.reader import first_header_from
 from rivven.log.segment import Segment
-from rivven.log.segment_scan import BatchDamaged, parts_between
+from rivven.log.segment_scan import BatchDamaged, parts_between, scan_headers
 from rivven.records.batch import CorruptBatch
 from rivven.remote.piece import Block, Footer, overlapping_aborts, split_into_blocks
 from rivven.workers.threads import run_on_worker
@@ -189,6 +190,20 @@ def _read(
         raise BatchDamaged(position, f"the segment file ends before position {position + size}")
     blocks = split_into_blocks(data, bound, sealed=sealed is not None, transactions=transactions)
     taken = blocks[-1].end if blocks else 0
+    if blocks and sealed is None:
+        _check_followed(context, segment, position + taken, written, blocks[-1].end_offset)
     return _BatchesRead(
         sealed, position, memoryview(data)[:taken], blocks, ends_segment=position + taken == written
     )
+
+
+def _check_followed(context: LogContext, segment: Segment, position: int, end: int, offset: int) -> None:
+    """Raises BatchDamaged if the plain batch at `position` begins below `offset`, where a piece ends.
+
+    A plain batch's CRC leaves out its offset. If damage had raised that of a piece's last batch, the next
+    piece would begin too late, and the batches in between would be in no piece.
+    """
+    headers = scan_headers(segment.open(context.cache), position, end, sealed=False, holes=segment.holes)
+    for at, header in islice(headers, 1):
+        if header.base_offset < offset:
+            raise BatchDamaged(at, f"offset {header.base_offset} after {offset - 1}")

@@ -12,6 +12,7 @@ from rivven.log.offline.repair import Repair
 from rivven.log.resume_point import SKIPPED_NAME
 from rivven.log.segment_rewrite import SourceSegment, Target
 from rivven.records.batch import Record, build_batch
+from rivven.remote.upload_source import read_next_piece
 from rivven.testing.files import Fault
 from rivven.testing.segment_keys import StaticSegmentKeys
 from tests.unit.log.harness import DIRECTORY, NOW, batch_of, broker
@@ -136,3 +137,13 @@ def test_compaction_does_not_drop_the_newest_value_for_its_damaged_offset():
     flip(b.files, 9 * len(keyed(0)) + 7, 8)
     with broker(b.files, COMPACTED) as b, pytest.raises(CorruptMessage, match="offset 1 after 8"):
         compact(b, NOW)
+
+
+def test_upload_does_not_pass_over_the_batches_behind_a_raised_offset():
+    files = killed()
+    flip(files, 20 * SIZE + 7, 8)
+    with broker(files) as b:
+        assert b.run(read_next_piece(b.log, 0, BATCHES, 20 * SIZE)).end_offset == 20
+        with pytest.raises(StorageFailed, match="offset 21 after 28"):
+            b.run(read_next_piece(b.log, 0, BATCHES, 21 * SIZE))
+        assert not b.log.online
