@@ -25,10 +25,10 @@ SETTINGS = {"offsets.topic.num.partitions": 1}
 
 GATED_PRODUCE = """
 import asyncio, pathlib
-from rivven.http.relay.in_process_client import Kafka
+from rivven.http.relay.in_process_client import InProcessClient
 from rivven.protocol.api import ApiKey
 
-send, gate = Kafka.send_at_once, pathlib.Path({gate!r})
+send, gate = InProcessClient.send_at_once, pathlib.Path({gate!r})
 
 async def gated(self, call, key, *rest):
     while key is ApiKey.PRODUCE and gate.exists():
@@ -36,7 +36,7 @@ async def gated(self, call, key, *rest):
         await asyncio.sleep(0.05)
     return await send(self, call, key, *rest)
 
-Kafka.send_at_once = gated
+InProcessClient.send_at_once = gated
 """
 """Holds a node's own produce requests while a file exists, as a slow network would."""
 
