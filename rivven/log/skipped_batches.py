@@ -43,7 +43,7 @@ def carry_over(
     """Marks what earlier starts have skipped, and saves that with what this one has. Raises OSError.
 
     The file is not synced, because that would delay a start for each partition. If a power failure or a full
-    disk leaves it incomplete, every segment counts as skipped.
+    disk leaves it incomplete, every segment that was never rewritten counts as skipped.
     """
     path = f"{directory}/{SKIPPED_NAME}"
     saved: bytes | None = b""
@@ -79,16 +79,20 @@ def needs_check(segment: Segment, position: int) -> bool:
 
 
 def checked_headers(cache: FileCache, segment: Segment, position: int) -> Iterator[tuple[int, BatchHeader]]:
-    """Like `headers_from`, but checks the batches if the start has skipped the first one."""
+    """Like `headers_from`, but checks that the offsets ascend, and the checksums too if the start has skipped
+    the first batch. A search would otherwise pass over a batch whose offset damage has lowered.
+    """
     if position >= segment.unchecked_end:
-        yield from headers_from(cache, segment, position)
-        return
-    sealed = load_header(cache, segment) is not None
-    start, end = max(position, segment.start), segment.written_position
+        headers = headers_from(cache, segment, position)
+    else:
+        sealed = load_header(cache, segment) is not None
+        start, end = max(position, segment.start), segment.written_position
+        batches = scan(segment.open(cache), start, end, sealed=sealed, holes=segment.holes)
+        headers = ((at, header) for at, header, _ in batches)
     expected = segment.base_offset
     # A plain batch's checksum leaves out its offset, so each header waits until the next one follows it.
     waiting: list[tuple[int, BatchHeader]] = []
-    for at, header, _ in scan(segment.open(cache), start, end, sealed=sealed, holes=segment.holes):
+    for at, header in headers:
         if header.base_offset < expected:
             raise BatchDamaged(at, f"offset {header.base_offset} after {expected - 1}")
         yield from waiting

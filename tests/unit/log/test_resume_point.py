@@ -13,34 +13,14 @@ from rivven.log.encryption.sealing import FRAME_OVERHEAD_BYTES
 from rivven.log.offline.verify import verify
 from rivven.log.producer_replay import ProducerReplay
 from rivven.log.resume_point import RESUME_NAME, UNFINISHED_NAME
-from rivven.log.segment import segment_path
 from rivven.remote.upload_source import read_next_piece
 from rivven.testing.files import Fault, PowerCut
 from rivven.testing.segment_keys import StaticSegmentKeys
 from tests.unit.log.harness import DIRECTORY, ROOT, batch_of, broker
+from tests.unit.log.resuming import BATCHES, SEGMENT, SIZE, fill, idle, killed
 from tests.unit.log.transactional import ABORT, COMMIT, data, ending, read_committed
 
-SEGMENT, POINT = segment_path(DIRECTORY, 0), f"{DIRECTORY}/{RESUME_NAME}"
-BATCHES = 40
-SIZE = len(batch_of(bytes(1000)))
-
-
-def fill(b, first=0, count=BATCHES):
-    b.commit(*(batch_of(bytes(1000), producer_id=7, sequence=n) for n in range(first, first + count)))
-
-
-def idle(b):
-    for _ in range(5):
-        b.threads.advance(11)
-
-
-def killed(*, saved=True, recent=0, **arguments):
-    with broker(**arguments) as b:
-        fill(b)
-        if saved:
-            idle(b)
-        fill(b, BATCHES, recent)
-    return b.files
+POINT = f"{DIRECTORY}/{RESUME_NAME}"
 
 
 @pytest.fixture

@@ -8,6 +8,8 @@ from rivven.config.topic_settings import TopicConfig
 from rivven.errors import CorruptMessage, StorageFailed
 from rivven.log.encryption.reencryption_jobs import copy_part
 from rivven.log.erasure.jobs import erase_part
+from rivven.log.erasure.record_list import encode_pairs
+from rivven.log.erasure.segments import Search, SegmentEraser
 from rivven.log.offline.repair import Repair
 from rivven.log.resume_point import SKIPPED_NAME
 from rivven.log.segment_rewrite import SourceSegment, Target
@@ -15,10 +17,10 @@ from rivven.records.batch import Record, build_batch
 from rivven.remote.upload_source import read_next_piece
 from rivven.testing.files import Fault
 from rivven.testing.segment_keys import StaticSegmentKeys
+from tests.unit.log.compacting import COMPACTED, compact
 from tests.unit.log.harness import DIRECTORY, NOW, batch_of, broker
 from tests.unit.log.offline.repairing import offsets_in
-from tests.unit.log.test_resume_point import BATCHES, SEGMENT, SIZE, fill, idle, killed
-from tests.unit.log.test_transactions import COMPACTED, compact
+from tests.unit.log.resuming import BATCHES, SEGMENT, SIZE, fill, idle, killed
 
 SKIPPED, COPY = f"{DIRECTORY}/{SKIPPED_NAME}", f"{DIRECTORY}/copy"
 
@@ -147,3 +149,25 @@ def test_upload_does_not_pass_over_the_batches_behind_a_raised_offset():
         with pytest.raises(StorageFailed, match="offset 21 after 28"):
             b.run(read_next_piece(b.log, 0, BATCHES, 21 * SIZE))
         assert not b.log.online
+
+
+def lowered_after_a_clean_stop(offset):
+    with broker() as b:
+        fill(b)
+        files = b.stop()
+    flip(files, offset * SIZE + 7, 0x10)
+    return files
+
+
+@pytest.mark.parametrize("offset", range(20, 24))
+def test_upload_does_not_begin_behind_a_lowered_offset(offset):
+    with broker(lowered_after_a_clean_stop(offset)) as b, pytest.raises(StorageFailed, match="after"):
+        b.run(read_next_piece(b.log, offset, BATCHES, BATCHES * SIZE))
+
+
+@pytest.mark.parametrize("offset", range(20, 24))
+def test_erasure_does_not_pass_over_a_listed_record_with_a_lowered_offset(offset):
+    search = Search(0, (encode_pairs([(offset, NOW)]),))
+    with broker(lowered_after_a_clean_stop(offset)) as b, pytest.raises(CorruptMessage, match="after"):
+        eraser = SegmentEraser(None, None, b.clock, None)
+        b.run(eraser.find(b.log, b.log.usable().active, search))
