@@ -124,7 +124,7 @@ def details(run: Run, *, with_commits: bool = False) -> list[str]:
 def sizing(run: Run) -> list[str]:
     figures = ("rate", "cores", "memory", "p99")
     rows = [
-        [TITLES[name], processes, *(_shown(measured.median(side, figure), figure) for figure in figures)]
+        [TITLES[name], processes, *(_shown(_needed(measured, side, figure), figure) for figure in figures)]
         for name, measured in _loads(run)
         for side, processes in ((RIVVEN, "1"), (TWO_PROCESSES, "2"))
         if measured.values(side, "p99")
@@ -134,9 +134,16 @@ def sizing(run: Run) -> list[str]:
         " [RESULTS.md](../../benches/RESULTS.md) has the commit and the method of that run."
         " Cores and memory are the sums of all nodes and their workers, without the page cache."
         " The clients shared those cores, so a second process shows its cost more than its gain."
+        " The latency of the backlog is that of a producer beside its readers."
     )
     head = ["load", "`--processes`", *(FIGURES[figure] for figure in figures)]
     return [said.format_map(run.machine), table(head, rows), *_tuning(run)]
+
+
+def _needed(measured: Measured, side: str, figure: str) -> float | None:
+    """The cores are those that the shown rate takes. A turn's mean would include its pauses."""
+    rate, cost = measured.median(side, "rate"), measured.median(side, "cost")
+    return rate * cost / 1e6 if figure == "cores" and rate and cost else measured.median(side, figure)
 
 
 def _tuning(run: Run) -> Iterator[str]:

@@ -421,7 +421,8 @@ def test_readme_shows_one_sustained_run_beside_both_kafkas(root: Path) -> None:
     assert "`rivven-raft`" in readme and "shorter" not in readme
     assert "commit abc123def" in readme and "3 x 60 s" in readme and "incomplete" not in readme
     assert "## Limits" in (root / results.README).read_text()
-    assert "with retention | 2 | 3.00 | 3.00 | 3.00 | 3 |" in (root / results.SIZING).read_text()
+    # Three records a second, at 3 µs each, need no core to speak of.
+    assert "with retention | 2 | 3.00 | 0.00 | 3.00 | 3 |" in (root / results.SIZING).read_text()
     assert "| `linger.ms=20` | 3.00 | 1.00 | 3.00 |" in (root / results.SIZING).read_text()
 
 
