@@ -7,6 +7,7 @@ from enum import Enum
 from typing import TYPE_CHECKING, Any, Self
 
 from rivven_client.error_texts import (
+    are_signing_keys_missing,
     code_of_kafka_message,
     is_interrupted_login,
     is_over_connection_quota,
@@ -211,7 +212,7 @@ def _classify_error(error: KafkaError, about: str) -> ClientFailed:
         return ClientFailed(reason, FailureKind.CERTIFICATE)
     if code == KafkaError._AUTHENTICATION and is_interrupted_login(original):
         return ClientFailed(reason, FailureKind.UNREACHABLE)
-    if is_password_provider_down(original):
+    if is_password_provider_down(original) or are_signing_keys_missing(original):
         return ClientFailed(reason, FailureKind.UNREACHABLE)
     if is_over_connection_quota(original):
         hint = "the login is right; end other connections with `rivven session delete`, or raise the quota"

@@ -6,6 +6,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
+from rivven.errors import ErrorCode
 from rivven.identity.authenticator import (
     AuthContext,
     Authenticated,
@@ -163,6 +164,25 @@ async def test_oauthbearer_login_that_waits_for_a_key_fetch_ends_like_an_immedia
     found = begin(World(keys=KeysAtHand(key_set(KEY), later))).step(message(token(key=NEW)), NOW)
     assert isinstance(found, Deferred)
     assert isinstance(await found.outcome(), ends)
+
+
+@pytest.mark.parametrize("waits", [False, True])
+async def test_jwt_that_cannot_be_checked_yet_ends_the_exchange_without_invalid_token(waits: bool) -> None:
+    undecided = Rejected("no keys", code=ErrorCode.REQUEST_TIMED_OUT, text="try again", unavailable=True)
+
+    class NoKeysYet(KeysAtHand):
+        def wait(self, issuer, kid, host, resume):
+            async def outcome():
+                return resume(NOW, undecided)
+
+            return Deferred(outcome) if waits else undecided
+
+    authenticator = begin(World(keys=NoKeysYet(key_set(KEY))))
+    found = authenticator.step(message(token(key=NEW)), NOW)
+    assert (await found.outcome() if waits else found) == undecided
+    for again in (b"\x01", message(token())):
+        last = authenticator.step(again, NOW)
+        assert isinstance(last, Rejected) and not last.unavailable
 
 
 @given(st.binary(max_size=120) | st.text(max_size=60).map(lambda text: message(text, text)))
