@@ -140,14 +140,26 @@ def test_jwk_set_chooses_the_key_by_kid_and_none_for_an_unknown_kid() -> None:
         ),
         ([ES.jwk(), RS.jwk()], "rs", "ES256", r"alg: ES256 is not what the key is for \(RS256\)"),
         ([RS.jwk()], None, "HS256", "alg: HS256 is not"),
-        ([ES.jwk(), OTHER_ES.jwk(kid="es")], "es", "ES256", "names 2 keys"),
+        ([ES.jwk()] * 17, "es", "ES256", "kid: 'es' is not unique, and 17 keys"),
     ],
 )
-def test_jwk_set_raises_no_matching_key_unless_exactly_one_key_fits(
+def test_jwk_set_raises_no_matching_key_if_no_key_fits_or_too_many(
     jwks: list[Any], kid: str | None, algorithm: str, reason: str
 ) -> None:
     with pytest.raises(NoMatchingKey, match=reason):
         parse_jwk_set(document(*jwks)).choose(kid, algorithm)
+
+
+@pytest.mark.parametrize("listed", [[ES, ES], [ES, OTHER_ES], [OTHER_ES] * 15 + [ES]])
+def test_kid_that_is_listed_twice_verifies_the_signatures_of_its_keys_and_no_other(listed) -> None:
+    neighbour = SigningKey("ES256", "neighbour")
+    keys = parse_jwk_set(document(*(key.jwk(kid="twice") for key in listed), neighbour.jwk()))
+    chosen = keys.choose("twice", "ES256")
+    assert chosen is not None
+    for signer in listed:
+        assert chosen.verifies("ES256", b"text", signer.sign(b"text"))
+    for signer in (neighbour, SigningKey("ES256", "twice")):
+        assert not chosen.verifies("ES256", b"text", signer.sign(b"text"))
 
 
 def test_jwt_without_kid_is_tried_with_every_fitting_key() -> None:

@@ -180,6 +180,7 @@ def test_configured_jwt_claims_supply_the_name_and_the_groups() -> None:
     assert (found.name, found.groups, found.subject) == ("a@b.example", ("x", "y"), "alice")
     assert read_claims(good(email="a", groups="x"), issuer, NOW).groups == ("x",)
     assert read_claims(good(email="a"), issuer, NOW).groups == ()
+    assert read_claims(good(email="a", groups=""), issuer, NOW).groups == ()
     with pytest.raises(ClaimRefused, match=r"^email: the token's claim is missing"):
         read_claims(good(), issuer, NOW)
     for wrong in (7, {"x": 1}, ["x", 7], [""]):
