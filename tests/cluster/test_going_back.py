@@ -39,6 +39,7 @@ from tests.shipped.earlier import (
     RELEASED,
     SEVENTH_RELEASE,
     SIXTH_RELEASE,
+    TENTH_RELEASE,
     program_of,
 )
 from tests.shipped.tenants import api_of
@@ -66,7 +67,8 @@ class Release(NamedTuple):
         return self.level >= 11
 
 
-PREVIOUS = Release(RELEASED, "0.9.1", level=11)
+PREVIOUS = Release(RELEASED, "0.9.2", level=11)
+TENTH = Release(TENTH_RELEASE, "0.9.1", level=11)
 NINTH = Release(NINTH_RELEASE, "0.9.0", level=11)
 EIGHTH = Release(EIGHTH_RELEASE, "0.8.0", level=11)
 SEVENTH = Release(SEVENTH_RELEASE, "0.7.0", level=11)
@@ -296,6 +298,8 @@ def count_wide_records(client: AnyNode) -> list[int]:
         pytest.param(
             PREVIOUS, 3, False, id="cluster-plain", marks=[pytest.mark.cluster, pytest.mark.nightly]
         ),
+        pytest.param(TENTH, 1, False, id="0.9.1-single", marks=pytest.mark.nightly),
+        pytest.param(TENTH, 3, True, id="0.9.1-cluster", marks=[pytest.mark.cluster, pytest.mark.nightly]),
         pytest.param(NINTH, 1, False, id="0.9.0-single", marks=pytest.mark.nightly),
         pytest.param(NINTH, 3, True, id="0.9.0-cluster", marks=[pytest.mark.cluster, pytest.mark.nightly]),
         pytest.param(EIGHTH, 1, False, id="0.8.0-single", marks=pytest.mark.nightly),

@@ -9,8 +9,10 @@ from pathlib import Path
 
 import pytest
 
-RELEASED = "172bf0f2"
-"""0.9.1, which knows cluster level 11."""
+RELEASED = "14eca8c7"
+"""0.9.2, which knows cluster level 11."""
+TENTH_RELEASE = "172bf0f2"
+"""0.9.1, which also knows cluster level 11: no resume points, or unsent audit lines."""
 NINTH_RELEASE = "947db6ea"
 """0.9.0, which also knows cluster level 11: a CRL revokes no token."""
 EIGHTH_RELEASE = "1cd84a0e"

@@ -12,7 +12,7 @@ from tests.features.tenants.trails import own_event, own_events, own_lines
 from tests.shipped.broker import ShippedBroker
 from tests.shipped.cluster import ShippedCluster
 from tests.shipped.command import execute
-from tests.shipped.earlier import RELEASED, program_of
+from tests.shipped.earlier import TENTH_RELEASE, program_of
 from tests.shipped.tenants import api_of, make_tenant
 from tests.shipped.trail import assert_chained
 from tests.shipped.waiting import until
@@ -170,7 +170,7 @@ def test_file_of_unsent_lines_is_private_and_sealed_where_the_broker_encrypts(tm
 
 
 def test_release_opens_a_directory_with_unsent_lines_and_a_namesake_never_gets_them(tmp_path):
-    released = program_of(RELEASED, tmp_path)
+    released = program_of(TENTH_RELEASE, tmp_path)  # It ignores the file.
     with ShippedBroker(tmp_path) as broker:
         stop_with_unsent_lines(broker)
         ordinary = broker.program

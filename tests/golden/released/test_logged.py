@@ -17,6 +17,7 @@ from tests.shipped.earlier import (
     RELEASED,
     SEVENTH_RELEASE,
     SIXTH_RELEASE,
+    TENTH_RELEASE,
 )
 
 
@@ -25,6 +26,7 @@ from tests.shipped.earlier import (
     "commit",
     [
         RELEASED,
+        pytest.param(TENTH_RELEASE, marks=pytest.mark.nightly),
         pytest.param(NINTH_RELEASE, marks=pytest.mark.nightly),
         pytest.param(EIGHTH_RELEASE, marks=pytest.mark.nightly),
         pytest.param(SEVENTH_RELEASE, marks=pytest.mark.nightly),
@@ -55,6 +57,7 @@ def test_broker_replays_a_released_versions_wal_and_serves_records_missing_from_
         (SEVENTH_RELEASE, 2),
         (EIGHTH_RELEASE, 2),
         (NINTH_RELEASE, 2),
+        (TENTH_RELEASE, 2),
         (RELEASED, 2),
     ],
 )

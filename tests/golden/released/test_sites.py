@@ -25,6 +25,7 @@ from tests.shipped.earlier import (
     SECOND_RELEASE,
     SEVENTH_RELEASE,
     SIXTH_RELEASE,
+    TENTH_RELEASE,
     THIRD_RELEASE,
 )
 from tests.shipped.tenants import api_of
@@ -41,6 +42,7 @@ ARCHIVES = [
     )
     for commit in (
         RELEASED,
+        TENTH_RELEASE,
         NINTH_RELEASE,
         EIGHTH_RELEASE,
         SEVENTH_RELEASE,
