@@ -24,7 +24,6 @@ from rivven.log import (
     producers,
     remote_start,
     resume_point,
-    skipped_batches,
     upgrade_check,
     wal_format,
 )
@@ -106,7 +105,6 @@ def test_formats_page_names_magics_and_versions_match_the_code() -> None:
             (partition_notes.NOTES_NAME, partition_notes.NOTES_MAGIC, partition_notes.NOTES_VERSION),
             ("remote-start", remote_start.REMOTE_START_MAGIC, remote_start.REMOTE_START_VERSION),
             (resume_point.RESUME_NAME, resume_point.RESUME_MAGIC, resume_point.RESUME_VERSION),
-            (resume_point.SKIPPED_NAME, skipped_batches.SKIPPED_MAGIC, skipped_batches.SKIPPED_VERSION),
             ("leader-epochs", epochs.EPOCHS_MAGIC, epochs.EPOCHS_VERSION),
             ("<offset>.snapshot", producers.SNAPSHOT_MAGIC, producers.SNAPSHOT_VERSION),
             ("<offset>.txnindex", abort_index_files.ABORTED_MAGIC, abort_index_files.ABORTED_VERSION),

@@ -1,4 +1,4 @@
-"""After `kill -9`, the broker skips what its resume point covers, and checks that when it is read."""
+"""After `kill -9`, the broker skips what its resume point covers. The background check reads that."""
 
 import pytest
 
@@ -7,13 +7,14 @@ from rivven.log.resume_point import RESUME_NAME
 from tests.conformance.client import Client, batch
 from tests.shipped.broker import ShippedBroker
 from tests.shipped.command import execute
-from tests.shipped.earlier import RELEASED, program_of
+from tests.shipped.earlier import RELEASED, TENTH_RELEASE, program_of
 
 QUICK = "from rivven.log import checkpoint\ncheckpoint.CHECKPOINT_SECONDS = 0.1"
+CHECK_AT_ONCE = "from rivven.log import damage_check\ndamage_check.FIRST_SECONDS = 0"
 
 
 @pytest.mark.medium
-def test_start_after_a_kill_knows_the_producers_and_reports_skipped_damage_at_a_fetch(tmp_path):
+def test_start_after_a_kill_knows_the_producers_and_finds_skipped_damage_in_the_background(tmp_path):
     with ShippedBroker(tmp_path, settings={"log.wal.enable": False}).patch(
         QUICK, after_imports=True
     ) as broker:
@@ -32,14 +33,18 @@ def test_start_after_a_kill_knows_the_producers_and_reports_skipped_damage_at_a_
         with Client(broker.start().connection()) as client:
             repeated = client.produce(topic, sent)
             assert (repeated.error_code, repeated.base_offset) == (0, 0)
-            assert client.fetch(topic, 0).error_code == ErrorCode.KAFKA_STORAGE_ERROR
+        broker.kill()
+        broker.patch(CHECK_AT_ONCE, after_imports=True)
+        with Client(broker.start().connection()) as client:
+            broker.until(lambda: client.fetch(topic, 0).error_code == ErrorCode.KAFKA_STORAGE_ERROR)
         assert broker.logs(f"{segment}, position")
 
 
 @pytest.mark.slow
 @pytest.mark.parametrize("end", ["stop", "kill"])
-def test_last_release_in_between_removes_the_resume_point_and_loses_nothing(tmp_path, end):
-    released, values = program_of(RELEASED, tmp_path), [bytes([number]) * 50_000 for number in range(3)]
+@pytest.mark.parametrize("commit", [RELEASED, pytest.param(TENTH_RELEASE, marks=pytest.mark.nightly)])
+def test_earlier_release_in_between_loses_nothing(tmp_path, commit, end):
+    released, values = program_of(commit, tmp_path), [bytes([number]) * 50_000 for number in range(3)]
     with ShippedBroker(tmp_path).patch(QUICK, after_imports=True) as broker:
         this = broker.program
         with Client(broker.connection()) as client:
@@ -59,8 +64,12 @@ def test_last_release_in_between_removes_the_resume_point_and_loses_nothing(tmp_
         with Client(broker.start().connection()) as client:
             assert [client.produce(topic, each).base_offset for each in sent[:2]] == [0, 1]
         broker.kill()
-        assert not point.exists()
+        # 0.9.1 removes the point. 0.9.2 uses it, and lists what it has skipped in a file of its own.
+        skipped = point.with_name("skipped-batches.tmp")
+        assert point.exists() == (commit == RELEASED)
+        assert skipped.exists() == (commit == RELEASED and end == "kill")
         broker.program = this
         with Client(broker.start().connection()) as client:
             assert [client.produce(topic, each).base_offset for each in sent] == [0, 1, 2]
             assert client.values(topic) == values
+        assert not skipped.exists()

@@ -31,7 +31,7 @@ from rivven.workers.threads import run_on_worker
 
 _WITHOUT_RECORDS = re.compile(
     r"([0-9]{20}\.(index|timeindex|times|snapshot|txnindex)"
-    r"|(next-)?resume-point|skipped-batches"
+    r"|(next-)?resume-point"
     r"|partition-notes|remote-start|leader-epochs|never-plain|erased|compaction\.checkpoint)(\.tmp|\.deleted)?"
 )
 """Matches the names of the files in a partition's directory that never hold records."""

@@ -30,6 +30,7 @@ from tests.simulation.log.world import World
 SEEDS = seeds(20)
 SEEDS_PER_TEST = 20
 EAGER = {
+    "resume_point.estimated_size": lambda *_: 0,
     "resume_saver.UNSAVED_BYTES_MIN": 1,
     "resume_saver.FIRST_ROUND_SECONDS": 0.5,
     "resume_saver.ROUND_SECONDS": 0.5,

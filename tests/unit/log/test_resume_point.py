@@ -2,13 +2,16 @@
 
 import errno
 import logging
+import struct
 from dataclasses import replace
+from itertools import product
 
 import pytest
 
 from rivven.config.topic_settings import TopicConfig
 from rivven.errors import StorageFailed
-from rivven.log import recovery, resume_point, resume_saver
+from rivven.log import framed_file, recovery, resume_point, resume_saver
+from rivven.log.context import LogLimits
 from rivven.log.encryption.sealing import FRAME_OVERHEAD_BYTES
 from rivven.log.offline.verify import verify
 from rivven.log.producer_replay import ProducerReplay
@@ -16,7 +19,7 @@ from rivven.log.resume_point import RESUME_NAME, UNFINISHED_NAME
 from rivven.remote.upload_source import read_next_piece
 from rivven.testing.files import Fault, PowerCut
 from rivven.testing.segment_keys import StaticSegmentKeys
-from tests.unit.log.harness import DIRECTORY, ROOT, batch_of, broker
+from tests.unit.log.harness import DIRECTORY, NOW, ROOT, batch_of, broker, checker_of
 from tests.unit.log.resuming import BATCHES, SEGMENT, SIZE, fill, idle, killed
 from tests.unit.log.transactional import ABORT, COMMIT, data, ending, read_committed
 
@@ -78,44 +81,41 @@ def test_open_and_aborted_transactions_come_back_from_the_resume_point(work):
 
 
 @pytest.mark.parametrize("at", [7, 10, 16, 26, 500], ids=["offset", "length", "magic", "delta", "record"])
-@pytest.mark.parametrize("max_bytes", [1, 1 << 20])
-def test_damage_in_skipped_batches_is_reported_when_it_is_read(at, max_bytes):
+@pytest.mark.parametrize("rolled", [False, True], ids=["active", "closed"])
+def test_background_check_finds_damage_in_skipped_batches(at, rolled):
     files = killed()
     content = bytearray(files.content(SEGMENT))
     content[20 * SIZE + at] ^= 0x40
     files.put(SEGMENT, content)
     assert verify(files, ROOT).damaged
     with broker(files) as b:
-        reader, offset = b.log.reader, 0
+        if rolled:
+            b.log.writer.roll(NOW)
+        fill(b, BATCHES, 1)
         assert b.log.online
-        with pytest.raises(StorageFailed):
-            while offset <= 20:
-                found = reader.read(offset, max_bytes, BATCHES, at_least_one=True, spans=True)
-                found = found or b.run(reader.read_from_disk(offset, max_bytes, BATCHES, at_least_one=True))
-                offset = found.next_offset
+        b.run(checker_of(b.log, files).check_all())
         assert f"{SEGMENT}, position {20 * SIZE}" in b.log.offline_reason
+
+
+def test_skipped_batches_are_read_on_the_loop_like_those_of_a_closed_segment():
+    with broker(killed()) as b:
+        found = b.log.reader.read(20, 2 * SIZE, BATCHES, at_least_one=True)
+        assert b"".join(found.buffers) == b.files.content(SEGMENT)[20 * SIZE : 22 * SIZE]
 
 
 @pytest.mark.parametrize("clean", [True, False], ids=["stopped", "killed"])
-@pytest.mark.parametrize("rolled", [False, True], ids=["active", "closed"])
-def test_damage_in_skipped_batches_is_still_reported_after_another_start(clean, rolled):
-    config = TopicConfig(segment_bytes=BATCHES * SIZE + 10)
-    files = killed(config=config)
-    content = bytearray(files.content(SEGMENT))
-    content[20 * SIZE + 500] ^= 0x40
-    files.put(SEGMENT, content)
-    with broker(files, config) as b:
-        assert b.log.usable()  # Without a write, nothing else would make this start recover the log.
-        fill(b, BATCHES, BATCHES * rolled)
+def test_list_of_skipped_batches_that_the_last_release_kept_is_removed(clean):
+    with broker() as b:
+        fill(b)
         idle(b)
         if clean:
             b.stop()
-    with broker(b.files, config) as b:
-        assert b.log.online
-        assert b.log.reader.read(20, 1, BATCHES, at_least_one=True) is None
-        with pytest.raises(StorageFailed):
-            b.run(b.log.reader.read_from_disk(20, 1, BATCHES, at_least_one=True))
-        assert f"{SEGMENT}, position {20 * SIZE}" in b.log.offline_reason
+    former = f"{DIRECTORY}/skipped-batches.tmp"
+    b.files.put(former, framed_file.encode(b"RVSB", 1, struct.pack(">qqI", 0, BATCHES * SIZE, 0)))
+    assert not verify(b.files, ROOT).damaged
+    with broker(b.files) as b:
+        assert len(b.read_all()) == BATCHES
+        assert not b.files.exists(former) and b.files.exists(POINT)
 
 
 def test_kill_soon_after_a_roll_does_not_read_the_closed_segment_again(work):
@@ -141,14 +141,19 @@ READERS = {
     "lookup by time": lambda log: log.reader.offset_for_timestamp(0, BATCHES),
     "upload": lambda log: read_next_piece(log, 21, BATCHES, 1),
 }
+DAMAGES = {"raised": (7, 0x40), "lowered": (7, 1), "delta": (26, 0x40), "record": (500, 1)}
 
 
 @pytest.mark.parametrize(
-    ("at", "bit"), [(7, 0x40), (7, 1), (26, 0x40), (500, 1)], ids=["raised", "lowered", "delta", "record"]
+    ("reader", "sealed", "damage"),
+    [
+        *product(READERS, [True], DAMAGES),
+        *product(["upload"], [False], DAMAGES),
+        *product(["lookup by time"], [False], ["raised", "lowered", "delta"]),
+    ],
 )
-@pytest.mark.parametrize("sealed", [False, True])
-@pytest.mark.parametrize("reader", READERS)
-def test_every_reader_reports_a_damaged_skipped_batch_that_it_begins_with(reader, sealed, at, bit):
+def test_encrypted_reads_uploads_and_searches_report_a_damaged_skipped_batch(reader, sealed, damage):
+    at, bit = DAMAGES[damage]
     setup = {"config": TopicConfig(encryption_enabled=sealed), "keys": StaticSegmentKeys(1, 1)}
     files = killed(**setup)
     content = bytearray(files.content(SEGMENT))
@@ -313,3 +318,48 @@ def test_points_are_saved_one_at_a_time_and_idle_logs_cost_nothing():
         operations = b.files.operations
         idle(b)
         assert b.files.operations == operations and not b.log.context.resume_saver._active
+
+
+def with_a_long_index(b):
+    b.commit(*(batch_of(b"", timestamp=NOW + n) for n in range(3300)))
+
+
+def with_many_producers(b):
+    for sequence in range(5):
+        b.commit(*(batch_of(b"", producer_id=100 + n, sequence=sequence) for n in range(330)))
+
+
+def with_many_aborted_transactions(b):
+    for _ in range(2700):
+        b.append(data(8, b""))
+        b.append(ending(8, ABORT))
+    b.settle()
+    b.log.stable_end(b.log.log_end_offset)  # It forgets the markers that are committed.
+
+
+@pytest.mark.parametrize("grown", [with_a_long_index, with_many_producers, with_many_aborted_transactions])
+def test_point_is_saved_only_once_the_unsaved_bytes_exceed_its_own_size(grown):
+    config = TopicConfig(index_interval_bytes=1 if grown is with_a_long_index else 4096)
+    with broker(config=config, limits=LogLimits()) as b:
+        grown(b)
+        idle(b)
+        old = b.files.content(POINT)
+        fewer = len(old) * 3 // 4
+        assert fewer > resume_saver.UNSAVED_BYTES_MIN
+        b.commit(batch_of(bytes(fewer)))
+        idle(b)
+        assert b.files.content(POINT) == old
+        b.commit(batch_of(bytes(len(old) // 2)))
+        idle(b)
+        assert b.files.content(POINT) != old
+
+
+@pytest.mark.parametrize(("more", "saved"), [(-1, False), (0, True)])
+def test_small_partition_gets_its_point_at_the_minimum(more, saved):
+    size = resume_saver.UNSAVED_BYTES_MIN + more
+    overhead = len(batch_of(bytes(size))) - size
+    with broker() as b:
+        b.commit(batch_of(bytes(size - overhead)))
+        idle(b)
+        assert len(b.files.content(SEGMENT)) == size
+        assert b.files.exists(POINT) == saved

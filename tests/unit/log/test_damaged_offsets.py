@@ -1,28 +1,20 @@
-"""What a start has skipped stays checked through later starts and rewrites, and no sound batch is blamed."""
-
-import errno
+"""Kafka's checksum leaves out a plain batch's offset, so whatever searches or copies a segment checks it."""
 
 import pytest
 
-from rivven.config.topic_settings import TopicConfig
 from rivven.errors import CorruptMessage, StorageFailed
 from rivven.log.encryption.reencryption_jobs import copy_part
 from rivven.log.erasure.jobs import erase_part
 from rivven.log.erasure.record_list import encode_pairs
 from rivven.log.erasure.segments import Search, SegmentEraser
-from rivven.log.offline.repair import Repair
-from rivven.log.resume_point import SKIPPED_NAME
 from rivven.log.segment_rewrite import SourceSegment, Target
 from rivven.records.batch import Record, build_batch
 from rivven.remote.upload_source import read_next_piece
-from rivven.testing.files import Fault
-from rivven.testing.segment_keys import StaticSegmentKeys
 from tests.unit.log.compacting import COMPACTED, compact
-from tests.unit.log.harness import DIRECTORY, NOW, batch_of, broker
-from tests.unit.log.offline.repairing import offsets_in
+from tests.unit.log.harness import DIRECTORY, NOW, broker
 from tests.unit.log.resuming import BATCHES, SEGMENT, SIZE, fill, idle, killed
 
-SKIPPED, COPY = f"{DIRECTORY}/{SKIPPED_NAME}", f"{DIRECTORY}/copy"
+COPY = f"{DIRECTORY}/copy"
 
 
 def flip(files, position, bit=0x40):
@@ -33,81 +25,6 @@ def flip(files, position, bit=0x40):
 
 def keyed(key, size=4000):
     return memoryview(build_batch([Record(0, NOW, b"%02d" % key, bytes(size), ())]))
-
-
-def skipped_and_closed():
-    with broker(killed()) as b:
-        b.log.writer.roll(NOW)
-        fill(b, BATCHES, 1)
-        return b.stop()
-
-
-def assert_reported(files, offset):
-    with broker(files) as b:
-        assert b.log.usable()
-        with pytest.raises(StorageFailed):
-            b.run(b.log.reader.read_from_disk(offset, 1, BATCHES, at_least_one=True))
-        assert f"{SEGMENT}, position {offset * SIZE}" in b.log.offline_reason
-
-
-@pytest.mark.parametrize("position", [100, BATCHES * SIZE - 100], ids=["first", "last"])
-def test_damage_that_changes_the_fingerprint_is_reported(position):
-    files = skipped_and_closed()
-    flip(files, position)
-    assert_reported(files, position // SIZE)
-
-
-def test_repair_of_one_batch_leaves_the_others_checked():
-    files = skipped_and_closed()
-    flip(files, 20 * SIZE + 500)
-    with Repair(files, SEGMENT) as repair:
-        repair.losses(10 * SIZE)
-        repair.declare_lost()
-    assert_reported(files, 20)
-
-
-def test_full_disk_at_a_start_does_not_end_the_checks():
-    with broker(skipped_and_closed()) as b:
-        fill(b, BATCHES + 1)
-        idle(b)
-    files = b.files
-    files.faults.append(Fault("write", errno.ENOSPC, SKIPPED_NAME))
-    with broker(files) as b:
-        assert b.log.usable()
-        b.stop()
-    assert files.content(SKIPPED) == b""
-    flip(files, 20 * SIZE + 500)
-    assert_reported(files, 20)
-
-
-def test_lookup_by_time_in_a_sealed_segment_reports_damage_after_another_start():
-    setup = {"config": TopicConfig(encryption_enabled=True), "keys": StaticSegmentKeys(1, 1)}
-    with broker(**setup) as b:
-        b.commit(*(batch_of(bytes(1000), timestamp=NOW + n) for n in range(BATCHES)))
-        idle(b)
-    files = b.files
-    flip(files, files.content(SEGMENT).index((NOW + 22).to_bytes(8) * 2) + 15, 0x10)
-    with broker(files, **setup) as b:
-        assert b.log.usable()
-        b.stop()
-    with broker(files, **setup) as b:
-        assert b.log.usable()
-        with pytest.raises(StorageFailed):
-            b.run(b.log.reader.offset_for_timestamp(NOW + 22, BATCHES))
-
-
-@pytest.mark.parametrize("replaced", [0, 5], ids=["other fingerprint", "same fingerprint"])
-def test_compacted_segment_is_not_taken_for_damaged(replaced):
-    with broker(config=COMPACTED) as b:
-        b.commit(*(keyed(key, 2000 if key == replaced else 4000) for key in range(10)))
-        idle(b)
-    with broker(b.files, COMPACTED) as b:
-        b.commit(keyed(replaced), keyed(11))
-        compact(b, NOW)
-        b.stop()
-    with broker(b.files, COMPACTED) as b:
-        assert offsets_in(b) == [offset for offset in range(12) if offset != replaced]
-        assert b.files.exists(SKIPPED) == (replaced == 5)
 
 
 def reencrypt(files, source, position):
