@@ -64,3 +64,4 @@ nav:
       - adr/0038-findings.md
       - adr/0039-compaction.md
       - adr/0040-cursors-after-a-restore.md
+      - adr/0041-resume-points.md
