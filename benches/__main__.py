@@ -21,7 +21,17 @@ from pathlib import Path
 from benches.harness import loads, measures, results
 from benches.harness.checkouts import OURS, ROOT, candidate_of, on_python
 from benches.harness.report import Report, machine, run_of
-from benches.scenarios import aged, cloud, crash_start, endurance, flat_endurance, kafka, memory, start
+from benches.scenarios import (
+    aged,
+    cloud,
+    crash_read,
+    crash_start,
+    endurance,
+    flat_endurance,
+    kafka,
+    memory,
+    start,
+)
 from benches.scenarios.catalogue import Scenarios
 
 SECONDS = 3.0  # one throughput measurement; long enough for several segment flushes
@@ -37,7 +47,17 @@ _CATALOGUE = [name for name in vars(Scenarios) if not name.startswith("_")]
 LASTING = {"endurance": endurance, "flat_endurance": flat_endurance}
 NAMES = list(
     dict.fromkeys(
-        [*DEFAULT_RUN, "cluster", "start_and_idle", "crash_start", "aged", "memory", *LASTING, *_CATALOGUE]
+        [
+            *DEFAULT_RUN,
+            "cluster",
+            "start_and_idle",
+            "crash_start",
+            "crash_read",
+            "aged",
+            "memory",
+            *LASTING,
+            *_CATALOGUE,
+        ]
     )
 )
 BESIDE_A_COMMIT = (
@@ -46,6 +66,7 @@ BESIDE_A_COMMIT = (
     "cloud",
     "start_and_idle",
     "crash_start",
+    "crash_read",
     "aged",
     "memory",
     "stalls",
@@ -169,6 +190,8 @@ def _run(name: str, report: Report, directory: Path, given: argparse.Namespace) 
         memory.measure(report, directory, candidates)
     elif name == "crash_start":
         crash_start.measure(report, directory, candidates)
+    elif name == "crash_read":
+        crash_read.measure(report, directory, candidates)
     elif name == "start_and_idle":
         start.measure(report, directory, candidates, not given.alone, given.rounds)
     else:

@@ -28,7 +28,7 @@ def measure(report: Report, directory: Path, candidates: Sequence[Candidate]) ->
     try:
         for candidate, broker in zip(candidates, brokers, strict=True):
             candidate.install([broker])
-            _fill(broker.start())
+            fill(broker.start())
         time.sleep(IDLE_SECONDS)
         for broker in brokers:
             broker.kill()
@@ -47,7 +47,7 @@ def measure(report: Report, directory: Path, candidates: Sequence[Candidate]) ->
                 broker.kill()
 
 
-def _fill(broker: ShippedBroker) -> None:
+def fill(broker: ShippedBroker) -> None:
     """Writes as an idempotent producer, with one record for each partition in a request."""
     with Client(broker.connection()) as client:
         client.create_topic(TOPIC, PARTITIONS)
