@@ -7,10 +7,11 @@ from contextlib import contextmanager
 from typing import NamedTuple
 
 from rivven_connect.masking import Masking
-from rivven_connect.postgres.database import Database, SourceTable, addition_sql
+from rivven_connect.postgres.database import Database, addition_sql
 from rivven_connect.postgres.envelope import topic_of
 from rivven_connect.postgres.names import is_pattern, matches, name_of, parts_of
 from rivven_connect.postgres.settings import PostgresSettings, SourceStopped, TableStopped
+from rivven_connect.postgres.source_table import SourceTable
 from rivven_connect.postgres.standbys import sync_standby_warnings
 from rivven_shared.listing import first_few
 

@@ -15,8 +15,9 @@ from __future__ import annotations
 
 from time import monotonic, sleep
 
-from rivven_connect.postgres.database import Database, SourceTable
+from rivven_connect.postgres.database import Database
 from rivven_connect.postgres.names import name_of
+from rivven_connect.postgres.source_table import SourceTable
 
 _VISIBLE_S = 5
 """How long to wait until the catalog shows a streamed transaction. It may itself be waiting for the source,

@@ -27,10 +27,11 @@ from psycopg2.errors import LockNotAvailable
 
 from rivven.telemetry.logs import get_logger
 from rivven_client.failures import NotAllowed
-from rivven_connect.postgres.database import Database, SourceTable
+from rivven_connect.postgres.database import Database
 from rivven_connect.postgres.doubts import NEW_LABEL, NEW_TOPIC, Flaw
 from rivven_connect.postgres.outbox import Outbox, ReadsMasked, StopRequested
 from rivven_connect.postgres.settings import PostgresSettings, SourceStopped
+from rivven_connect.postgres.source_table import SourceTable
 from rivven_connect.postgres.status import SnapshotProgress, SourceStatus
 from rivven_connect.postgres.stream import StreamEnded
 from rivven_connect.postgres.writer import TableWriter

@@ -13,8 +13,9 @@ from __future__ import annotations
 
 from hashlib import sha256
 
-from rivven_connect.postgres.database import Database, SourceTable, UserTypes
+from rivven_connect.postgres.database import Database
 from rivven_connect.postgres.outbox import FollowedTable
+from rivven_connect.postgres.source_table import SourceTable, UserTypes
 
 _LAST_COMMAND = 1 << 32
 
