@@ -259,13 +259,12 @@ def _rounds(each: Comparison) -> str:
 
 
 def _beside_synced_kafka(found: Found) -> list[str]:
-    """Rivven's own figure is here only if no table beside the Kafka without syncs has it."""
     rows = [
         [
             _title(load, figure),
             _better(figure),
             _figure(load, each, KAFKA_SYNCED, figure),
-            "above" if KAFKA in each.samples else _figure(load, each, SYNCED, figure),
+            _figure(load, each, SYNCED, figure),
             _ratio_with_spread(each, SYNCED, KAFKA_SYNCED, figure),
             _rounds(each),
         ]
@@ -333,7 +332,7 @@ def _fast_paths(found: Found) -> list[str]:
         for load, side, shares in counted
         if min(shares.values()) < FAST_PATH_USUAL
     ]
-    said = f"In each live load, `rivven_request_paths_total` counted at least {FAST_PATH_USUAL} % as fast"
+    said = f"In each live load, at least {FAST_PATH_USUAL} % of the requests took the fast path"
     if rows:
         return [
             f"{said}, but for these.",

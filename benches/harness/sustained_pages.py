@@ -2,13 +2,11 @@
 
 from __future__ import annotations
 
-import math
-from collections import Counter
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator
 from dataclasses import replace
 from statistics import median
 
-from benches.harness.comparisons import KAFKA, KAFKA_SYNCED, RIVVEN, is_worse
+from benches.harness.comparisons import KAFKA, KAFKA_SYNCED, RIVVEN
 from benches.harness.report import marked, number, run_of, table
 from benches.harness.sustained_loads import BY_NAME, LARGE_BATCHES, LONG_LINGER, START
 from benches.harness.sustained_run import ROUNDS, SECONDS, TWO_PROCESSES, WARM_JIT_PERCENT, Measured, Run
@@ -38,6 +36,7 @@ TITLES = {**{name: load.title for name, load in BY_NAME.items()}, START: "start-
 HEADLINES = (
     ("flat", "rate"),
     ("flat_large", "rate"),
+    ("flat_one", "rate"),
     ("flat_replicas", "rate"),
     ("drain", "rate"),
     ("backlog", "rate"),
@@ -47,24 +46,21 @@ HEADLINES = (
     ("steady", "memory"),
     (START, "start"),
 )
-"""The README's rows, by load and figure. Rivven's worst result is added to them."""
-KINDS = {
-    "throughput": ("rate",),
-    "latency": ("p50", "p99"),
-    "CPU time": ("cost",),
-    "memory": ("memory", "idle_memory"),
-    "start-up time": ("start",),
-}
-"""What the README's sentences judge, and by which figures."""
-COMPARED = [figure for figures in KINDS.values() for figure in figures]
-PEERS = {
-    KAFKA: "Kafka with its default of no syncs",
-    KAFKA_SYNCED: "a Kafka that also syncs before each acknowledgement",
-}
-AHEAD, LEVEL, BEHIND = "ahead", "level", "behind"
+"""The README's rows, by load and figure."""
+COMPARED = ("rate", "p50", "p99", "cost", "memory", "idle_memory", "start")
+"""The figures that get a ratio."""
+PEERS = (KAFKA, KAFKA_SYNCED)
+SUMMARY = (
+    (KAFKA, "rate", "Beside a default Kafka, which does not sync, Rivven has {} times the throughput."),
+    (KAFKA, "cost", "It takes {} times the CPU time."),
+    (KAFKA, "memory", "Its peak memory is {} times Kafka's."),
+    (KAFKA, "p99", "Its p99 latency is {} times Kafka's."),
+    (KAFKA_SYNCED, "rate", "Beside a Kafka that syncs too, it has {} times the throughput."),
+)
+"""The README's sentences. Each gets the range of a figure's ratios to a peer."""
 JUDGED = (
-    "These sentences judge all sustained loads, and the table shows some of them."
-    " Throughput counts only where no rate limit is set, and latency counts as behind if p50 or p99 is."
+    "These ranges cover all sustained loads, and the table shows some of them."
+    " Throughput counts only where no rate limit is set."
 )
 KEPT_UP_PERCENT, QUEUED_MS = 95, 1000
 """A broker has fallen behind if it took less of the offered rate, or if records waited that long."""
@@ -85,19 +81,17 @@ SETTING = (
 
 
 def headlines(run: Run) -> list[str]:
-    shown = [row for row in HEADLINES if _lead(run, KAFKA, *row)]
-    worst = _worst_result(run, KAFKA)
-    if worst is not None and worst not in shown:
-        if worst[0] == "backlog":  # One row is enough for so rare a load.
-            shown = [row for row in shown if row[0] != "backlog"]
-        shown.append(worst)
-    rows = [_headline(name, run.loads[name], figure) for name, figure in shown]
+    rows = [
+        _headline(name, run.loads[name], figure)
+        for name, figure in HEADLINES
+        if name in run.loads and run.loads[name].ratio(RIVVEN, KAFKA, figure)
+    ]
     legend = [SETTING]
     if cold := [name for name, measured in _loads(run) if any(map(measured.is_cold, PEERS))]:
         titles = "; ".join(f"*{TITLES[name]}*" for name in cold)
         legend.append(f"Kafka's JIT compiler was still at work, which flatters Rivven, in: {titles}.")
     return [
-        *filter(None, (" ".join(_summary(run, peer)) for peer in PEERS)),
+        " ".join(_summary(run)),
         JUDGED,
         "In brackets is Rivven's figure divided by that Kafka's. It is bold where Rivven is worse.",
         table(["load", "better is", RIVVEN, KAFKA, KAFKA_SYNCED], rows),
@@ -136,7 +130,8 @@ def sizing(run: Run) -> list[str]:
         " The clients shared those cores, so a second process shows its cost more than its gain."
         " The latency of the backlog is that of a producer beside its readers."
     )
-    head = ["load", "`--processes`", *(FIGURES[figure] for figure in figures)]
+    titles = FIGURES | {"cores": "cores needed at this rate"}
+    head = ["load", "`--processes`", *(titles[figure] for figure in figures)]
     return [said.format_map(run.machine), table(head, rows), *_tuning(run)]
 
 
@@ -197,71 +192,23 @@ def _headline(name: str, measured: Measured, figure: str) -> list[str]:
     return [f"{TITLES[name]}: {FIGURES[figure]}", better, *map(cell, (RIVVEN, KAFKA, KAFKA_SYNCED))]
 
 
-def _lead(run: Run, peer: str, name: str, figure: str) -> float | None:
-    """By what factor Rivven is better than a peer: below 1 if it is worse, and None without both figures."""
-    ratio = run.loads[name].ratio(RIVVEN, peer, figure) if name in run.loads else None
-    return ratio if figure == "rate" or ratio is None else 1 / ratio
+def _summary(run: Run) -> Iterator[str]:
+    """It covers all loads, also those with a busy JIT: a warmer Kafka would only be further ahead."""
+    for peer, figure, sentence in SUMMARY:
+        ratios = [
+            ratio
+            for name, measured in _loads(run)
+            if name != START and not (figure == "rate" and BY_NAME[name].limited)
+            if (ratio := measured.ratio(RIVVEN, peer, figure))
+        ]
+        if ratios:
+            least, greatest = _rounded(min(ratios)), _rounded(max(ratios))
+            yield sentence.format(least if least == greatest else f"{least} to {greatest}")
 
 
-def _worst_result(run: Run, peer: str) -> tuple[str, str] | None:
-    """Of all loads, also those with a busy JIT: a warmer Kafka would only be further ahead."""
-    leads = [
-        (lead, name, figure)
-        for name, _ in _loads(run)
-        for figure in COMPARED
-        if (lead := _lead(run, peer, name, figure)) and _standing(run.loads[name], peer, figure) == BEHIND
-    ]
-    return min(leads)[1:] if leads else None
-
-
-def _standing(measured: Measured, peer: str, figure: str) -> str | None:
-    """It agrees with the ratio as it is shown. A latency below a millisecond has no ratio, but counts."""
-    ours, theirs = measured.median(RIVVEN, figure), measured.median(peer, figure)
-    if ours is None or theirs is None:
-        return None
-    if ours == theirs:
-        return LEVEL
-    ratio = round(ours / theirs, 2) if theirs else math.inf
-    return LEVEL if ratio == 1 else BEHIND if is_worse(figure, ratio) else AHEAD
-
-
-def _standings(run: Run, peer: str, figures: Sequence[str]) -> Counter[str]:
-    """The number of loads in which Rivven is ahead, level and behind."""
-    counts: Counter[str] = Counter()
-    for name, measured in _loads(run):
-        if "rate" in figures and name in BY_NAME and BY_NAME[name].limited:
-            continue
-        found = {_standing(measured, peer, figure) for figure in figures}
-        if standing := next((each for each in (BEHIND, AHEAD, LEVEL) if each in found), None):
-            counts[standing] += 1
-    return counts
-
-
-def _summary(run: Run, peer: str) -> Iterator[str]:
-    """Where Rivven is ahead of a peer and where it is behind, under all loads."""
-    kinds = {kind: counts for kind, figures in KINDS.items() if (counts := _standings(run, peer, figures))}
-    if not kinds:
-        return
-    clauses = []
-    for standing in (AHEAD, LEVEL, BEHIND):
-        if always := [kind for kind, counts in kinds.items() if set(counts) == {standing}]:
-            clauses.append(f"{standing} in {_listed(always)}")
-    said = f"Against {PEERS[peer]}, "
-    yield said + (f"Rivven is {', but '.join(clauses)}." if clauses else "Rivven has mixed results.")
-    for kind, counts in kinds.items():
-        if len(counts) > 1:
-            (usual, most), *others = counts.most_common()
-            parts = [f"{usual} in {most} of {counts.total()} loads"]
-            parts += [f"{standing} in {count}" for standing, count in others]
-            yield f"In {kind}, it is {_listed(parts)}."
-    if worst := _worst_result(run, peer):
-        name, figure = worst
-        ratio, what = run.loads[name].ratio(RIVVEN, peer, figure), FIGURES[figure].partition(",")[0]
-        yield f"Its worst result is {ratio:.2f} times that Kafka's {what}, in *{TITLES[name]}*."
-
-
-def _listed(words: Sequence[str]) -> str:
-    return " and ".join(filter(None, (", ".join(words[:-1]), words[-1])))
+def _rounded(ratio: float) -> str:
+    """One decimal would say too little of a small ratio."""
+    return f"{ratio:.2f}" if ratio < 0.25 else f"{ratio:.1f}"
 
 
 def _provenance(run: Run) -> Iterator[str]:

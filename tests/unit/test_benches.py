@@ -167,7 +167,7 @@ def test_benchmark_summary_compares_with_kafka_without_fsync_and_highlights_wors
     assert f"Rivven on Python {platform.python_version()}." in screen
     assert "Kafka, synced" not in screen and "| idle memory | Rivven | 81.00 |" in page
     synced = page.partition("## Beside a Kafka that syncs")[2].partition("##")[0]
-    assert "| produce, Java: throughput, MB/s | higher | 25.00 | above | 4.00 (" in synced
+    assert "| produce, Java: throughput, MB/s | higher | 25.00 | 100 | 4.00 (" in synced
     assert "µs/commit | Python 3.13, synced | 50.00 | 8.00 (8.00 to 8.00) | 0.25 (" in page
     assert "incomplete" not in page and not avoided(page)
 
@@ -198,7 +198,7 @@ def test_benchmark_fast_path_share_counts_only_the_requests_of_the_turn(root: Pa
     assert "| 100 partitions, 5,000 records/s | Rivven, synced |  | 90 |" in written(report, root)
 
 
-def test_benchmark_page_shows_each_figure_once(root: Path) -> None:
+def test_benchmark_page_repeats_only_the_figures_that_stand_beside_both_kafkas(root: Path) -> None:
     report, figures = whole_run(), count(100_003, 7)
     for each in report.comparisons.values():
         for side in each.samples:
@@ -206,15 +206,20 @@ def test_benchmark_page_shows_each_figure_once(root: Path) -> None:
     page = written(report, root)
     cells = Counter(re.findall(r"\| (10\d,\d{3}) ", page))
     rates = sum(len(report.comparisons[load.name].samples) for load in LOADS if "rate" in load.figures)
-    assert len(cells) == rates and set(cells.values()) == {1}
+    beside_both = [
+        load
+        for load in LOADS
+        if "rate" in load.figures and {KAFKA, KAFKA_SYNCED} <= set(report.comparisons[load.name].samples)
+    ]
+    assert len(cells) == rates and cells.total() == rates + len(beside_both)
     assert set(re.findall(r"\]\(#([^)]+)\)", page)) <= anchors(root / results.RESULTS)
 
 
-def test_benchmark_page_opens_with_one_screen_and_names_one_worst_result_for_each_kafka(root: Path) -> None:
+def test_benchmark_page_opens_with_one_screen_and_one_summary(root: Path) -> None:
     sustained_results().save(root)
     page = written(whole_run(), root)
     assert len(first_screen(root).splitlines()) <= 40
-    assert page.count("worst result") == first_screen(root).count("worst result") == 2
+    assert page.count("times the throughput") == first_screen(root).count("times the throughput") == 2
 
 
 def test_benchmark_page_says_where_kafka_was_not_warm(root: Path) -> None:
@@ -414,10 +419,10 @@ def test_readme_shows_one_sustained_run_beside_both_kafkas(root: Path) -> None:
     assert rows[0].endswith(
         "producer: throughput, records/s | higher | 3.00 | 2.00 (1.50) | 4.00 (**0.75**) |"
     )
-    assert len(rows) <= 11 and rows[3].startswith("| one consumer at full speed: throughput")
+    assert len(rows) <= 11 and all(": throughput" in row for row in rows[:6])
+    assert rows[2].startswith("| full speed, one partition: throughput")
     assert "| start-up: time to the first record, s | lower | 3.00 | 2.00 (**1.50**) |  |" in rows
-    assert "ahead in throughput, but behind in latency, CPU time, memory and start-up time." in readme
-    assert "Rivven is ahead in latency, CPU time and memory, but behind in throughput." in readme
+    assert re.findall(r"(\S+) times", readme) == ["1.5", "1.5", "1.5", "1.5", "0.8"]
     assert "`rivven-raft`" in readme and "shorter" not in readme
     assert "commit abc123def" in readme and "3 x 60 s" in readme and "incomplete" not in readme
     assert "## Limits" in (root / results.README).read_text()
@@ -426,35 +431,21 @@ def test_readme_shows_one_sustained_run_beside_both_kafkas(root: Path) -> None:
     assert "| `linger.ms=20` | 3.00 | 1.00 | 3.00 |" in (root / results.SIZING).read_text()
 
 
-def test_readme_adds_the_worst_result_and_names_a_busy_jit(root: Path) -> None:
+def test_readme_counts_a_load_with_a_busy_jit_and_names_it(root: Path) -> None:
     run = sustained_results()
     run.loads["many"].turns[KAFKA][0].figures.update(jit=20, cost=0.5)
     readme = readme_of(run, root)
-    assert "worst result is 6.00 times that Kafka's CPU time, in *50 producers and 50 consumers*." in readme
-    assert "consumers: CPU time, µs/record | lower | 3.00 | 0.50 (**6.00**) |" in readme
+    assert "1.5 to 6.0 times the CPU time" in readme
     assert "flatters Rivven, in: *50 producers and 50 consumers*." in readme
 
 
-def test_readme_judges_also_the_loads_that_its_table_does_not_show(root: Path) -> None:
+def test_readme_ranges_cover_also_the_loads_that_its_table_does_not_show(root: Path) -> None:
     run = sustained_results()
-    run.loads["flat_one"].turns[KAFKA][0].figures["rate"] = 4
-    run.loads["many"].turns[KAFKA][0].figures["rate"] = 3.1  # The clients limit this rate.
-    run.loads["many"].turns[KAFKA_SYNCED][0].figures["p50"] = 2
-    run.loads["latency"].turns[KAFKA_SYNCED][0].figures.update(p50=0, cost=3.001)
-    run.loads["replicas"].turns[KAFKA_SYNCED][0].figures["cost"] = 1
-    unsynced, synced = readme_of(run, root).strip().split("\n\n")[:2]
-    assert "In throughput, it is ahead in 6 of 7 loads and behind in 1." in unsynced
-    assert "Rivven is ahead in memory, but behind in throughput." in synced
-    assert "In latency, it is ahead in 8 of 10 loads and behind in 2." in synced
-    assert "In CPU time, it is ahead in 8 of 10 loads, level in 1 and behind in 1." in synced
-    assert "3.00 times that Kafka's CPU time, in *2,000 records/s on three nodes*." in synced
-
-
-@pytest.mark.parametrize(("worst", "shown"), [("backlog", "CPU time"), ("many", "throughput")])
-def test_readme_has_one_row_of_the_backlog(root: Path, worst: str, shown: str) -> None:
-    run = sustained_results()
-    run.loads[worst].turns[KAFKA][0].figures["cost"] = 0.5
-    assert re.findall(r"(?m)^\| cold backlog.*?: ([^,]+)", readme_of(run, root)) == [shown]
+    run.loads["latency"].turns[KAFKA][0].figures.update(rate=6, p99=1, memory=25)
+    run.loads["many"].turns[KAFKA][0].figures["rate"] = 30  # The clients limit this rate.
+    run.loads["flat_one"].turns[KAFKA_SYNCED][0].figures["rate"] = 1
+    ranges = re.findall(r"(\S+ to \S+) times", readme_of(run, root))
+    assert ranges == ["0.5 to 1.5", "0.12 to 1.5", "1.5 to 3.0", "0.8 to 3.0"]
 
 
 def test_readme_says_what_a_sustained_run_lacks(root: Path) -> None:
