@@ -210,7 +210,7 @@ def _check_as_reload(pair: KeyPair, served: ServedChains, now: datetime) -> Iter
     if problem := own_problem(pair.chain, now_ms) or issuer_problem(pair.chain, now_ms, in_use):
         yield TlsFinding(key, path, PROBLEM, problem)
     elif problem := replacement_problem(in_use, pair.chain, now_ms):
-        yield TlsFinding(key, path, PROBLEM, f"{problem}, so a reload keeps the chain in use")
+        yield TlsFinding(key, path, PROBLEM, f"{problem}; a reload keeps the chain in use")
     elif doubt := chain_problem(pair.chain, now_ms) or replacement_doubt(in_use, pair.chain, now_ms):
         yield TlsFinding(key, path, WARNING, doubt)
 

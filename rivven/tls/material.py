@@ -12,6 +12,7 @@ import asyncio
 import logging
 from collections.abc import Callable, Iterator, Mapping
 from functools import partial
+from pathlib import Path
 
 from rivven.audit.events import FAILURE, LIFECYCLE, AuditEvent
 from rivven.audit.trail import AuditTrail
@@ -112,21 +113,22 @@ class TlsMaterial:
         end = ".cert_path"
         return {key.removesuffix(end): chain for key, chain in self.chains().items() if key.endswith(end)}
 
-    def name_checks(self, config: Config) -> Iterator[StartCheck]:
+    def replacement_checks(self, config: Config) -> Iterator[StartCheck]:
         """Yields checks that a start with `config` would not give up a working certificate for one that a
-        reload has refused for its names. A name that `config` no longer advertises may go. They block.
+        reload has refused. A name that `config` no longer advertises may go. They block.
         """
         hosts = {listener.advertised_address.host for listener in config.listeners}
         for where, wanted in sections_in_use(config).items():
             section = self._sections.get(where)
-            if section is not None and section.settings == wanted.settings:
-                yield partial(self._require_hosts, section, hosts)
+            if section is not None and _cert_paths(section.settings) == _cert_paths(wanted.settings):
+                yield partial(self._require_no_refused_chain, section, hosts)
 
-    def _require_hosts(self, section: TlsSection, hosts: set[str]) -> None:
-        if problems := section.lost_hosts_problems(hosts, self._clock.now_ms()):
+    def _require_no_refused_chain(self, section: TlsSection, hosts: set[str]) -> None:
+        if problems := section.refused_replacements(hosts, self._clock.now_ms()):
             raise StartFailed(
-                f"{'; '.join(problems)}; a start would serve it, and clients would refuse it",
-                "install this node's own certificate, or correct listeners[].advertised",
+                f"{'; '.join(problems)}; a start would serve it, and clients may refuse it",
+                "install this node's own, valid certificate with its issuing CAs after it;"
+                " if the node's name has changed, correct listeners[].advertised",
                 ExitCode.CONFIG,
             )
 
@@ -295,6 +297,10 @@ def load_at_start(section: TlsSection, clock: Clock, stored: KnownCrls | None = 
         raise StartFailed(
             str(error), "check the files this listener names; rivven tls inspect shows them", ExitCode.CONFIG
         ) from None
+
+
+def _cert_paths(tls: TlsConfig) -> list[Path]:
+    return [pair.cert_path for pair in (tls, *tls.certificates, *tls.sni.values())]
 
 
 def _listener_config_key(listener: ListenerConfig) -> str:

@@ -271,17 +271,24 @@ def test_certificate_without_the_advertised_name_is_refused_and_clients_still_co
 
 
 @pytest.mark.slow
-def test_restart_check_objects_while_a_start_would_serve_the_refused_certificate(world: World) -> None:
+@pytest.mark.parametrize("reason", ["is not for", "CN=new issuing"])
+def test_restart_check_objects_while_a_start_would_serve_the_refused_certificate(
+    world: World, reason: str
+) -> None:
     def verdict() -> tuple[str, str]:
         api = admin_api(world).as_user(world.broker.admin)
         [node] = api.get("/v1/cluster/restart-check?check=fresh&wait_secs=20").json["nodes"]
         return node["verdict"], reasons(node)
 
-    world.wait_shown(world.show(world.root.issue()))
-    world.show(world.root.issue(dns=["other.test"], addresses=[]))
+    issuing = Authority("issuing", world.root)
+    world.wait_shown(world.show(issuing.issue()))
+    if reason == "is not for":
+        world.show(issuing.issue(dns=["other.test"], addresses=[]))
+    else:
+        renewed = Authority("new issuing", world.root).issue()
+        world.show(Issued(renewed.certificate, renewed.key, (issuing.certificate,)))
     try:
-        world.broker.until(lambda: verdict()[0] == "would_fail")
-        assert "the new certificate is not for" in verdict()[1]
+        world.broker.until(lambda: verdict()[0] == "would_fail" and reason in verdict()[1])
     finally:
         world.wait_shown(world.show(world.root.issue()))
     world.broker.until(lambda: verdict()[0] == "would_start")

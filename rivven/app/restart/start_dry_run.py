@@ -87,7 +87,7 @@ class NextStart:
         """Compares the configuration with the ports, certificates, data and metadata. This is cheap."""
         s = self._s
         held = [*s.machine_binds, *self._bound()]
-        blocking = [*data_directory_checks(s, own), *s.tls.name_checks(own)]
+        blocking = [*data_directory_checks(s, own), *s.tls.replacement_checks(own)]
         if s.position == 0 and s.config_source is not None:
             blocking.append(partial(require_free_addresses, machine, held))
         failures = await asyncio.to_thread(failures_of, blocking)

@@ -1,14 +1,18 @@
 """Which renewed chains a reload takes. A real handshake and `verify-config` must agree with it."""
 
+import re
 import ssl
 from datetime import UTC, datetime, timedelta
 
 import pytest
 
+from rivven.config.models import Config
+from rivven.core.start_failures import failures_of
 from rivven.tls.config_verification import PROBLEM, WARNING, verify_config
 from rivven.tls.contexts import context_of
 from rivven.tls.files import read_files
 from rivven.tls.in_memory_handshake import finishes_handshake
+from rivven.tls.material import REREAD_S, TRY_AGAIN_S
 from tests.shipped.authority import Authority, Issued
 from tests.unit.tls.material import World
 
@@ -95,6 +99,15 @@ class Site(World):
         verdicts = {each.verdict for each in findings if each.key == "server.tls.cert_path"}
         return self.served.in_force.files.pairs[0].chain == leaf.ders, verdicts
 
+    def restart_problems(self, config=None):
+        return [each.reason for each in failures_of(self.tls.replacement_checks(config or self.config))]
+
+    async def retry_after(self, seconds):
+        """Returns the chain that is served once the refused files have been tried again."""
+        self.clock.ahead_s += seconds
+        await self.tls._watched["server.tls"].reload()
+        return self.served.in_force.files.pairs[0].chain
+
     def clients_accept_the_file(self):
         trusting = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
         trusting.load_verify_locations(cadata=ROOT.der + NEW_ROOT.der)
@@ -117,6 +130,8 @@ async def test_reload_keeps_the_working_chain_if_clients_refuse_the_new_one(tmp_
     is_served, verdicts = await site.renew(issue(new))
     assert not site.clients_accept_the_file()
     assert not is_served and PROBLEM in verdicts
+    [problem] = site.restart_problems()
+    assert "server.tls.cert_path" in problem and "append" in problem
 
 
 @pytest.mark.parametrize(("old", "new"), TAKEN + TAKEN_WITH_A_WARNING)
@@ -125,6 +140,7 @@ async def test_reload_takes_a_surplus_certificate_and_a_shorter_chain(tmp_path, 
     is_served, verdicts = await site.renew(issue(new))
     assert site.clients_accept_the_file()
     assert is_served and PROBLEM not in verdicts
+    assert not site.restart_problems()
     is_doubted = (old, new) in TAKEN_WITH_A_WARNING
     assert ("must trust CN=new root" in caplog.text) == is_doubted
     assert WARNING in verdicts or not is_doubted
@@ -134,6 +150,69 @@ async def test_expired_certificate_is_replaced_by_any_chain(tmp_path):
     site = Site(tmp_path, issue("lower: lower upper", seconds=-60.0))
     is_served, verdicts = await site.renew(issue("below_new_root: below_new_root upper"))
     assert is_served and PROBLEM not in verdicts
+
+
+@pytest.mark.parametrize(
+    ("old", "new", "missing"),
+    [
+        ("upper: upper", "upper:", "CN=upper"),
+        ("upper: upper", "upper: expired_upper", "CN=upper"),
+        ("lower: lower upper", "new_lower: new_lower upper", "CN=new upper"),
+    ],
+)
+async def test_refusal_of_a_chain_names_the_ca_to_append(tmp_path, caplog, old, new, missing):
+    await Site(tmp_path, issue(old)).renew(issue(new))
+    assert re.search(rf"append .*{missing};", caplog.text)
+
+
+@pytest.mark.parametrize("ending", ["certificate", "issuing CA", "upper CA"])
+@pytest.mark.parametrize("flaw", ["chain", "name"])
+async def test_refused_renewal_is_taken_before_the_chain_in_use_expires(tmp_path, ending, flaw):
+    def terms(part):
+        return {"seconds": 3600.0} if part == ending else {}
+
+    lower = Authority("lower", Authority("upper", ROOT, **terms("upper CA")), **terms("issuing CA"))
+    first = lower.issue(**terms("certificate"))
+    site = Site(tmp_path, first)
+    if flaw == "chain":
+        renewed = issue("new_lower: new_lower upper")
+    else:
+        renewed = issue("upper: upper", dns=["other.test"], addresses=[])
+    await site.renew(renewed)
+    assert await site.retry_after(3600 - 600) == first.ders
+    # The next attempt would come too late.
+    assert await site.retry_after(600 - TRY_AGAIN_S - REREAD_S) == renewed.ders
+
+
+async def test_certificate_that_is_about_to_expire_is_not_replaced_by_an_expired_one(tmp_path):
+    site = Site(tmp_path, issue("upper: upper", seconds=100.0))
+    is_served, _ = await site.renew(issue("upper: upper", seconds=-60.0))
+    assert not is_served
+    [problem] = site.restart_problems()
+    assert "expired" in problem
+
+    site.clock.ahead_s = 200
+    assert not site.restart_problems(), "a restart loses nothing"
+
+
+@pytest.mark.parametrize("chain", ["upper:", "upper: expired_upper", "upper: new_upper"])
+async def test_start_refuses_no_chain_and_the_restart_check_passes_its_renewal(tmp_path, chain):
+    first = issue(chain)
+    site = Site(tmp_path, first)
+    assert site.served.in_force.files.pairs[0].chain == first.ders
+    assert not site.restart_problems()
+    site.write(issue(chain))
+    assert not site.restart_problems()
+
+
+async def test_restart_check_reports_a_refused_chain_as_long_as_the_configuration_names_its_file(tmp_path):
+    site = Site(tmp_path, issue("upper: upper"))
+    await site.renew(issue("upper:"))
+    settings = site.settings()
+    settings["server"]["tls"]["min_version"] = "1.3"
+    assert site.restart_problems(Config.model_validate(settings))
+    settings["server"]["tls"]["cert_path"] = str(tmp_path / "other.crt")
+    assert not site.restart_problems(Config.model_validate(settings))
 
 
 async def test_verify_config_fails_for_an_expired_issuer_without_a_broker(tmp_path):

@@ -215,12 +215,12 @@ async def test_not_yet_valid_certificate_is_loaded_once_it_becomes_valid(world: 
 async def test_restart_may_lose_only_a_name_that_is_no_longer_advertised(world: World) -> None:
     world.section("one")
     world.write(world.root.issue(dns=["other.test"], addresses=[]))
-    [failure] = failures_of(world.tls.name_checks(world.config))
+    [failure] = failures_of(world.tls.replacement_checks(world.config))
     assert "not for 127.0.0.1" in failure.reason
     renamed = world.settings()
     for port, listener in enumerate(renamed["listeners"], 1):
         listener["advertised"] = f"other.test:{port}"
-    assert failures_of(world.tls.name_checks(Config.model_validate(renamed))) == []
+    assert failures_of(world.tls.replacement_checks(Config.model_validate(renamed))) == []
 
 
 async def test_restart_with_an_older_crl_keeps_a_certificate_revoked(world: World) -> None:
