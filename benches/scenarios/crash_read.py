@@ -35,9 +35,9 @@ def measure(report: Report, directory: Path, candidates: Sequence[Candidate]) ->
             ShippedBroker(directory / f"{name}-{place}", extra=NO_BACKGROUND_CHECK)
             for name in ("killed", "running")
         ]
-        candidate.install(brokers)
         with ExitStack() as stack:
             for broker in brokers:
+                candidate.install([broker])
                 fill(stack.enter_context(broker))
             time.sleep(IDLE_SECONDS)
             killed.kill()
