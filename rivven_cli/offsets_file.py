@@ -71,7 +71,10 @@ def _parse_row(row: _Line) -> tuple[PartitionByName, int]:
     topic, *numbers = (cell.strip() for cell in row.cells[-3:])
     partition, offset = map(_NUMBER.fullmatch, numbers)
     if not (topic and partition and offset):
-        raise click.UsageError(f"{row.where}: a topic, and a partition and an offset in digits, are needed.")
+        raise click.UsageError(
+            f"{row.where}: a topic, and a partition and an offset in digits, are needed,"
+            " in this order and as the last columns."
+        )
     if not topic.isprintable():
         raise click.UsageError(f"{row.where}: {topic!r} cannot be the name of a topic.")
     return (topic, int(partition[1])), int(offset[1])
