@@ -28,6 +28,10 @@ resources:
     memory: 512Mi
   limits:
     memory: 2Gi
+# Kubernetes restarts a broker that has not started after failureThreshold probes. After a crash, a large disk may need longer.
+startupProbe:
+  periodSeconds: null # 2
+  failureThreshold: null # 450
 
 # The volume for the data. `storage` is another name for `persistence`.
 persistence:
@@ -83,6 +87,7 @@ listeners:
 service:
   type: ""
   annotations: {}
+  sessionAffinity: "" # ClientIP in a cluster, because a login to the console holds on one node only. None turns it off.
 networkPolicy:
   enabled: true
   dnsServers: [] # Where port 53 may be reached, as the `to` of an egress rule. By default on any host.
@@ -148,6 +153,7 @@ initContainers: []
 # Keys of docs/reference/configuration.md. They are merged into the chart's rivven.yaml; a list replaces the whole list.
 # Encryption and the other safeguards of `rivven setup` are off until you set them here, as docs/operate/kubernetes.md does.
 # For example, `cluster: {region: eu-central-1}` names the region, also of a standalone broker.
+# Quote numbers of more than 15 digits, here and in apply.resources, because Helm rounds them.
 config: {}
 configCheck:
   enabled: null # True: before an install or upgrade, a job checks `config` and the variables with the image.

@@ -11,6 +11,10 @@ labels:
       app.kubernetes.io/name: rivven
 patches:
   - path: statefulset.yaml
+  # Only the node that has made a console's session knows it.
+  - target: {kind: Service, name: rivven}
+    patch: |
+      - {op: add, path: /spec/sessionAffinity, value: ClientIP}
   - target: {kind: Service, name: rivven-nodes}
     patch: |
       - {op: add, path: /spec/ports/-, value: {name: peers, port: 9393, targetPort: peers}}

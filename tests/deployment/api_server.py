@@ -8,7 +8,7 @@ from contextlib import contextmanager
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 
 _KINDS = {
-    "v1": ("Secret", "PersistentVolumeClaim", "ConfigMap", "Service", "ServiceAccount"),
+    "v1": ("Secret", "PersistentVolumeClaim", "ConfigMap", "Service", "ServiceAccount", "Pod"),
     "apps/v1": ("StatefulSet",),
     "batch/v1": ("Job",),
     "policy/v1": ("PodDisruptionBudget",),

@@ -51,6 +51,7 @@ class ChartSite(Site):
         self.create_pods()
 
     def types(self, block):
+        block = block.replace(" &&\nhelm", "\nhelm")  # Any line that fails ends the test.
         for is_deployment, lines in itertools.groupby(block.splitlines(), _deploys):
             if is_deployment:
                 for line in lines:

@@ -98,7 +98,7 @@ class Release:
     def types(self, block):
         """Follow a block of the manual, and return what its last line prints. `rivven` runs outside."""
         for line in block.splitlines():
-            printed = self._type(line)
+            printed = self._type(line.removesuffix(" &&"))
         return printed
 
     def _type(self, line):
@@ -132,6 +132,9 @@ class Release:
         for part in parts:
             merged |= yaml.safe_load(part)
         (self.directory / "values.yaml").write_text(yaml.safe_dump(merged))
+
+    def change_values(self, part):
+        self.write_values((self.directory / "values.yaml").read_text(), part)
 
     def apply(self, rendered):
         """Helm does not wait for the pods before the hooks that follow, so they run during a first start."""

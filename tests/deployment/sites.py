@@ -112,7 +112,7 @@ class Site:
                 pod.wait_until_ready()
 
     def types(self, block):
-        lines = block.replace("\\\n", "").splitlines()
+        lines = block.replace("\\\n", "").replace(" &&\n", "\n").splitlines()
         environment = os.environ | {"PATH": f"{RIVVEN.parent}:{os.environ['PATH']}"}
         for is_kubectl, group in itertools.groupby(lines, lambda line: line.startswith("kubectl ")):
             if is_kubectl:

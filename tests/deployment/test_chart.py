@@ -7,6 +7,7 @@ import functools
 import ipaddress
 import json
 import os
+import re
 
 import pytest
 import yaml
@@ -759,6 +760,9 @@ def test_helm_chart_applies_labels_image_digest_service_account_sidecars_and_ale
         ("resources: {limits: {memory: 256Mi}}", "less than resources.requests"),
         ("sidecars: [{name: rivven, image: a}]", "rivven is taken"),
         ("config: {admin: {trusted_proxies: [10.0.0.2], tls_ends_at_proxy: true}}", "the kubelet's probes"),
+        ("config: {server: {tls: {client_auth: required}}}", "probes. Use optional"),
+        ("config: {admin: {tls: {client_auth: Required}}}", "probes. Use optional"),
+        ("extraEnv: [{name: RIVVEN_SERVER__TLS__CLIENT_AUTH, value: required}]", "probes. Use optional"),
     ],
 )
 def test_helm_chart_refuses_values_that_would_stop_a_broker(values, reason):
@@ -797,6 +801,80 @@ def test_helm_chart_drain_job_needs_no_running_cluster_unless_a_node_is_removed(
     args[1], args[-1] = f"https://127.0.0.1:{free_port()}", tmp_path / "rivven-3.yaml"
     printed = run(RIVVEN, *args, env=os.environ | {"XDG_CONFIG_HOME": str(tmp_path)}, cwd=tmp_path)
     assert "no node has a higher id than 3" in printed
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    "values",
+    [
+        "config: {server: {tls: {client_auth: optional}}}",
+        "config: {server: {tls: {client_auth: required}}, admin: {tls: {cert_path: a, key_path: b}}}",
+        """
+        config: {server: {tls: {client_auth: required}}}
+        extraEnv: [{name: RIVVEN_SERVER__TLS__CLIENT_AUTH, value: optional}]
+        """,
+    ],
+    ids=["optional", "own settings", "variable"],
+)
+def test_helm_chart_accepts_client_certificates_that_the_admin_api_does_not_require(values):
+    values = yaml.safe_load(values)
+    [config] = configurations(render(**values))
+    assert config["server"]["tls"]["client_auth"] == values["config"]["server"]["tls"]["client_auth"]
+
+
+def test_helm_chart_keeps_a_browser_on_one_node_and_lets_a_start_take_longer():
+    assert render(**EVERYTHING)["Service/rivven"]["spec"]["sessionAffinity"] == "ClientIP"
+    probe = {"periodSeconds": 10, "failureThreshold": 2_000_000}
+    made = render(replicaCount=3, service={"sessionAffinity": "None"}, startupProbe=probe)
+    assert made["Service/rivven"]["spec"]["sessionAffinity"] == "None"
+    assert probe.items() <= container(made)["startupProbe"].items()
+
+
+@pytest.mark.slow
+def test_helm_chart_guard_trusts_the_authority_while_the_certificate_is_deleted(namespace):
+    def trusted():
+        made = namespace.install(restartCheck={"enabled": True})
+        [source] = [
+            each["secret"] for each in pod(made, "Job/rivven-guard")["volumes"] if each["name"] == "tls"
+        ]
+        [item] = source["items"]
+        return source["secretName"], secrets(made)[source["secretName"]][item["key"]]
+
+    _, authority = trusted()
+    assert trusted() == ("rivven-certificate", authority)
+    del namespace["Secret/rivven-certificate"]
+    assert trusted() == ("rivven-authority", authority)
+
+
+def notes(namespace, **values):
+    command = [program("helm"), "install", "rivven", CHART, "-n=default", "--dry-run=server", "--values=-"]
+    command += ["--disable-openapi-validation", "--take-ownership"]
+    return run(*command, input=json.dumps(values), env=namespace.environment).partition("NOTES:")[2]
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    ("layout", "ready", "broken"),
+    [
+        ("cluster", [True, True, True], None),
+        ("cluster", [False, True, True], "rivven-0"),
+        ("cluster", [False, False, False], "rivven-0 rivven-1 rivven-2"),
+        ("standalone", [False], "rivven-0"),
+    ],
+)
+def test_helm_chart_notes_name_the_pods_that_were_not_ready(namespace, layout, ready, broken):
+    values = {"layout": layout, "replicaCount": len(ready)}
+    assert "not ready" not in notes(namespace, **values)
+    namespace.install(**values)
+    namespace[SET]["status"] = {"readyReplicas": sum(ready)}
+    for index, is_ready in enumerate(ready):
+        namespace.add("Pod", f"rivven-{index}")
+        namespace[f"Pod/rivven-{index}"]["status"] = {
+            "conditions": [{"type": "Ready", "status": str(is_ready)}]
+        }
+    printed = notes(namespace, **values)
+    assert ("WARNING: a pod was not ready" in printed) == bool(broken)
+    assert re.findall("delete pod (.*)", printed) == ([broken] if broken else [])
 
 
 def test_helm_chart_notes_explain_how_to_connect(namespace):

@@ -28,8 +28,9 @@ pytestmark = [pytest.mark.cluster, pytest.mark.nightly, pytest.mark.no_fork, pyt
 
 PAGE = "kubernetes.md"
 VALUES, INSTALL, CREDENTIALS = section("Install with Helm", PAGE)
-EXTERNAL, UPGRADE, FROM_OUTSIDE = section("Clients outside Kubernetes", PAGE)
-GROW, _, SHRINK = section("Grow and shrink", PAGE)
+EXTERNAL, CHECKED_UPGRADE, FROM_OUTSIDE = section("Clients outside Kubernetes", PAGE)
+UPGRADE = CHECKED_UPGRADE.partition("\n")[2]
+FIVE, GROW, _, SHRINK = section("Grow and shrink", PAGE)
 TOPICS = "apply: {resources: {topics: [{name: ledger, partitions: 6}]}}"
 
 WRITER = """
@@ -161,27 +162,30 @@ def test_helm_cluster_rotates_its_secret_twice_and_restarts_pods_only_the_first_
 def test_helm_cluster_grows_from_three_to_five_nodes_rolls_and_shrinks(three):
     with ledger(three):
         before = [pod.pid for pod in three.pods.values()]
+        three.change_values(FIVE)
         three.types(GROW)
         assert [pod.pid for pod in three.pods.values()][:3] == before, "growing restarts no pod"
         copies = [node["copies"] for node in status(three, 5)["nodes"]]
         assert all(copies)
 
-        three.types(GROW.replace("=5", "=5 --set podLabels.rolled=once").rpartition("kubectl exec")[0])
+        three.change_values("podLabels: {rolled: once}")
+        three.types(CHECKED_UPGRADE)
         assert not set(before) & {pod.pid for pod in three.pods.values()}
         assert "no node has a higher id than 5" in three.jobs["rivven-drain"].log.read_text()
         assert [node["copies"] for node in status(three, 5)["nodes"]] == copies, "a roll drains nothing"
 
-        three.write_values(VALUES, EXTERNAL, TOPICS, "podLabels: {rolled: once}")
+        three.change_values("replicaCount: 2")
         with pytest.raises(HookFailed, match="only 2 nodes would stay, and topics have 3 replicas"):
-            three.types(SHRINK.replace("=3", "=2"))
+            three.types(SHRINK)
         assert not any(node["draining"] for node in status(three, 5)["nodes"])
 
         shrink, delete_claims = SHRINK.splitlines()
+        three.change_values("replicaCount: 3")
         three.types(shrink)
         assert len(three.pods) == 3 and all(node["voter"] for node in status(three, 3)["nodes"])
 
-    three.write_values(VALUES, EXTERNAL, "podLabels: {rolled: once}")
-    three.types(shrink.replace("=3", "=4"))
+    three.write_values(VALUES, EXTERNAL, "{podLabels: {rolled: once}, replicaCount: 4}")
+    three.types(shrink)
     assert three.pods[3].process.wait(90) == 17
     assert "was removed from the cluster" in three.pods[3].log.read_text()
     three.types(f"{delete_claims}\nkubectl rollout status statefulset/rivven")
@@ -231,7 +235,8 @@ def test_helm_release_grows_from_one_node_into_three_racks(release):
     assert "nothing is installed" in release.jobs["rivven-drain"].log.read_text()
     release.types(INSTALL + CREDENTIALS)
     with ledger(release):
-        release.types(GROW.replace("=5", "=3"))
+        release.change_values("replicaCount: 3")
+        release.types(GROW)
         release.types("kubectl exec rivven-0 -- rivven topic alter ledger --replication-factor 3")
         assert [node["rack"] for node in status(release, 3)["nodes"]] == ["a", "b", None]
         lose_volumes(release, 0)
@@ -279,7 +284,8 @@ def test_helm_release_of_the_first_chart_version_is_upgraded_and_scaled_with_its
         )
         to_cluster = section("A standalone release", PAGE)[-1]
         release.types(to_cluster.replace("values.yaml", "values.yaml --set drain.enabled=false"))
-        release.types(GROW.replace("=5", "=3"))
+        release.change_values("replicaCount: 3")
+        release.types(GROW)
         status(release, 3)
 
 

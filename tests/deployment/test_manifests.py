@@ -108,6 +108,7 @@ def test_manifests_allow_peer_traffic_and_let_no_host_failure_or_drain_stop_two_
     [apart] = pod["affinity"]["podAntiAffinity"]["requiredDuringSchedulingIgnoredDuringExecution"]
     assert apart == {"topologyKey": "kubernetes.io/hostname", "labelSelector": brokers}
     assert site.manifests["Service/rivven-nodes"]["spec"]["publishNotReadyAddresses"]
+    assert site.manifests["Service/rivven"]["spec"]["sessionAffinity"] == "ClientIP"
     for direction, side in (("ingress", "from"), ("egress", "to")):
         rules = [
             rule for policy in site.of_kind("NetworkPolicy") for rule in policy["spec"].get(direction, ())

@@ -140,11 +140,11 @@ def test_first_pod_that_lost_its_volume_does_not_bootstrap_a_second_cluster(site
 
 def test_kustomize_deployment_grows_from_one_broker_into_three(tmp_path):
     with Site(tmp_path, "base") as site:
-        site.types(*section("Upgrade"))
+        site.types(FIRST_START)
         write(site.logged_in("rivven-0"), "grown")
         site.types(STOP_ALL)
         for claim, volume in site.pods.pop("rivven-0").claims.items():
             run("cp", "-a", volume, tmp_path / f"{claim}-rivven-1")
         site.overlay.write_text(OVERLAY)
-        site.types(section("Upgrade")[0] + PROFILE)
+        site.types(FIRST_START + PROFILE)
         assert read(site.pods["rivven-2"], "grown") == ["first"]

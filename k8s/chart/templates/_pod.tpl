@@ -141,7 +141,12 @@ spec:
     - name: profile
       configMap: {name: {{ $r.name }}-profile, optional: true}
     - name: tls
+      {{- /* A certificate that was deleted for renewal returns only after the guard, which would pass if it could trust nobody. */}}
+      {{- if and $r.generated.tls $r.running (not (lookup "v1" "Secret" .root.Release.Namespace $r.secrets.tls)) }}
+      secret: {secretName: {{ $r.name }}-authority, items: [{key: tls.crt, path: ca.crt}], optional: true}
+      {{- else }}
       secret: {secretName: {{ quote $r.secrets.tls }}, items: [{key: ca.crt, path: ca.crt}], optional: true}
+      {{- end }}
     - name: admin
       secret: {secretName: {{ quote $r.secrets.admin }}, defaultMode: 0440, optional: true}
     {{- range .mounts }}

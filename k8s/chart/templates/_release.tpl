@@ -5,7 +5,7 @@ Decides what the values leave open, from what exists in Kubernetes, and puts the
 {{- if not .r }}
   {{- $v := .Values }}
   {{- /* `helm upgrade --reuse-values` brings the defaults of the older chart, which lacks these sections. */}}
-  {{- range splitList " " "persistence keys tls admin users cluster listeners service networkPolicy rack podDisruptionBudget drain serviceMonitor apply serviceAccount serviceAccountLogins prometheusRule configCheck config" }}
+  {{- range splitList " " "persistence keys tls admin users cluster listeners service networkPolicy rack podDisruptionBudget drain serviceMonitor apply serviceAccount serviceAccountLogins prometheusRule startupProbe configCheck config" }}
     {{- $_ := set $v . (get $v . | default dict) }}
   {{- end }}
   {{- $name := include "rivven.name" . }}

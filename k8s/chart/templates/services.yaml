@@ -13,6 +13,10 @@ spec:
   {{- with .Values.service.type }}
   type: {{ . }}
   {{- end }}
+  {{- /* Only the node that has made a console's session knows it. */}}
+  {{- with .Values.service.sessionAffinity | default (ternary "ClientIP" "" $r.cluster) }}
+  sessionAffinity: {{ . }}
+  {{- end }}
   selector: {{ toJson $r.serviceSelector }}
   ports:
     - {name: kafka, port: 9092, targetPort: kafka}

@@ -67,8 +67,8 @@ spec:
             {{- end }}
           startupProbe:
             httpGet: {path: /readyz, port: admin, scheme: HTTPS}
-            periodSeconds: 2
-            failureThreshold: 450
+            periodSeconds: {{ $v.startupProbe.periodSeconds | default 2 | int }}
+            failureThreshold: {{ $v.startupProbe.failureThreshold | default 450 | int }}
           # In a cluster, a rollout or a drain must not stop the next pod before this one has caught up.
           readinessProbe:
             httpGet: {path: {{ ternary "/syncedz" "/readyz" $r.cluster }}, port: admin, scheme: HTTPS}
