@@ -35,6 +35,8 @@ class Outage:
         self._broker_probe = broker_probe
         self.refused = False
         """Whether a broker has refused the login, so that its answers are no reason to wait longer."""
+        self.awaits_keys = False
+        """Whether a broker has hung up because it cannot check the JWT yet, as is usual after its start."""
         self.since: float | None = None
         """When the suspected outage began, or None while a broker is connected."""
         self._confirmed = 0.0
@@ -73,7 +75,7 @@ class Outage:
 
     def end(self) -> None:
         """Ends the outage, because a broker is connected."""
-        self._reached, self.since = True, None
+        self._reached, self.since, self.awaits_keys = True, None, False
 
     def ask(self, client: Consumer | Producer, topic: str | None, wait_s: float = ASK_S) -> bool:
         """Sends a metadata request to test for an outage.
@@ -105,6 +107,6 @@ class Outage:
         if since is None:
             return False
         overdue_s = self._confirmed - max(since, waiting_since) - self.patience_s
-        if not self.refused and self._broker_probe.is_worth_waiting():
+        if not self.refused and (self.awaits_keys or self._broker_probe.is_worth_waiting()):
             return overdue_s > self._slow_login_s
         return overdue_s > 0

@@ -14,9 +14,11 @@ import pytest
 import yaml
 
 from rivven.core.watched_files import SETTLE_S
+from rivven.errors import ErrorCode
 from rivven.protocol.api import ApiKey
 from rivven.protocol.messages import SaslHandshakeRequest
 from rivven.testing.canary import leaks
+from rivven_client.error_texts import are_signing_keys_missing
 from tests.conformance.bearer import (
     LISTENER,
     MECHANISM,
@@ -30,7 +32,16 @@ from tests.conformance.bearer import (
 )
 from tests.conformance.wire import Refused, Wire
 from tests.shipped.broker import BrokerDidNotStart, ShippedBroker
-from tests.shipped.issuer import ScriptedIssuer, SigningKey, answer, answer_json, assemble, claims, hmac_token
+from tests.shipped.issuer import (
+    ScriptedIssuer,
+    SigningKey,
+    answer,
+    answer_json,
+    assemble,
+    claims,
+    hmac_token,
+    unavailable,
+)
 
 pytestmark = pytest.mark.slow
 
@@ -181,11 +192,45 @@ def test_issuer_key_rotation_does_not_interrupt_logins(tmp_path: Path, issuer: S
 def test_issuer_outage_keeps_the_last_good_keys_in_use(tmp_path: Path, issuer: ScriptedIssuer) -> None:
     with ScriptedIssuer(issuer.pki) as own, broker_for(tmp_path / "b", own.settings()) as broker:
         login(broker, own.token()).close()
-        own.script = lambda handler: answer(handler, 503, b"down") or True  # type: ignore[func-returns-value]
-        stranger = SigningKey("ES256", "unknown")
-        assert "kid: 'unknown'" in refusal(broker, own.token(key=stranger))
+        own.script = unavailable
+        assert_must_try_again(broker, own.token(key=SigningKey("ES256", "unknown")))
         broker.until(lambda: "answered 503 instead of 200" in broker.logged())
         login(broker, own.token()).close()
+        assert "signature: " in refusal(broker, own.token(key=SigningKey()))
+
+
+def assert_must_try_again(broker: ShippedBroker, token: str) -> None:
+    with pytest.raises(Refused) as caught:
+        login(broker, token)
+    assert caught.value.code == ErrorCode.REQUEST_TIMED_OUT
+    assert are_signing_keys_missing(caught.value.text)
+
+
+def test_broker_starts_without_its_provider_and_refuses_only_the_jwts_that_it_can_judge(
+    tmp_path: Path, issuer: ScriptedIssuer
+) -> None:
+    with ScriptedIssuer(issuer.pki) as own:
+        own.script = unavailable
+        sooner = "import rivven.identity.oidc.jwks as jwks; jwks.REFETCH_SECONDS_MIN = 0.1"
+        with broker_for(tmp_path / "b", own.settings()).patch(sooner, after_imports=True) as broker:
+            assert_must_try_again(broker, own.token())
+            assert broker.metric("rivven_authentication_failures_total", required=False) == 0
+            assert "exp: expired" in refusal(broker, own.token(exp=1))
+
+            own.script = None
+            login(broker, own.token()).close()
+            assert "signature: " in refusal(broker, own.token(key=SigningKey()))
+            unlisted = own.token(key=SigningKey(kid="unlisted"))
+            assert "is not a key of" in refusal(broker, unlisted)
+            own.script = unavailable
+            assert "was not a key of" in refusal(broker, unlisted)
+
+
+def test_key_that_its_issuer_lists_twice_logs_in(tmp_path: Path, issuer: ScriptedIssuer) -> None:
+    key = SigningKey()
+    with ScriptedIssuer(issuer.pki, key, key) as own, broker_for(tmp_path / "b", own.settings()) as broker:
+        login(broker, own.token()).close()
+        assert "signature: " in refusal(broker, own.token(key=SigningKey()))
 
 
 def slow(handler: BaseHTTPRequestHandler) -> bool:

@@ -230,3 +230,9 @@ def answer(handler: BaseHTTPRequestHandler, status: int, body: bytes, **headers:
         handler.send_header(name.replace("_", "-"), value)
     handler.end_headers()
     handler.wfile.write(body)
+
+
+def unavailable(handler: BaseHTTPRequestHandler) -> bool:
+    """The script of an issuer whose documents cannot be fetched. It still issues tokens."""
+    answer(handler, 503, b"down")
+    return True

@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Callable
 
+from rivven.errors import ErrorCode
 from rivven.features.bridges.connection import SourceConnection, SourceFailed
 from rivven.features.bridges.properties import SourceSettings
 from rivven.identity.oidc.oidc_fetch import FetchFailed, KeySource, client_token
@@ -29,6 +30,8 @@ async def log_in(
 
     async def step(message: bytes) -> SaslAuthenticateResponse:
         answer: SaslAuthenticateResponse = await connection.send(SaslAuthenticateRequest(auth_bytes=message))
+        if answer.error_code == ErrorCode.REQUEST_TIMED_OUT:
+            raise SourceFailed("login", f"{connection.address} cannot check the login with {mechanism} now")
         if answer.error_code:
             raise refused
         return answer

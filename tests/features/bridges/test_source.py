@@ -22,7 +22,7 @@ from rivven.protocol.api import ApiKey
 from rivven.protocol.messages import ApiVersionsResponse, MetadataResponse
 from rivven.records.batch import Record, build_batch, parse_header
 from tests.shipped.broker import ShippedBroker
-from tests.shipped.issuer import ScriptedIssuer
+from tests.shipped.issuer import ScriptedIssuer, SigningKey, unavailable
 from tests.shipped.pki import make_pki
 
 MECHANISMS = ["PLAIN", "SCRAM-SHA-256", "SCRAM-SHA-512", "OAUTHBEARER"]
@@ -94,6 +94,16 @@ def test_bridge_logs_in_to_its_source_and_reports_a_wrong_login_without_the_secr
     wrong = right | {"sasl.password": "not-this", "sasl.oauthbearer.client.secret": "not-this"}
     refusal = failure(described(wrong))
     assert refusal.kind == "login" and "not-this" not in refusal.message
+
+
+@pytest.mark.nightly
+def test_bridge_does_not_call_a_login_refused_that_its_source_cannot_check_yet(broker, issuer, monkeypatch):
+    monkeypatch.setattr(issuer, "keys", [SigningKey(kid="new")])
+    monkeypatch.setattr(issuer, "script", unavailable)
+    settings = login(broker, issuer, "OAUTHBEARER")
+    assert "cannot check" in failure(described(settings)).message
+    monkeypatch.undo()
+    assert asyncio.run(described(settings)).cluster_id
 
 
 @pytest.mark.slow

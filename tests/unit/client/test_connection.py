@@ -10,6 +10,7 @@ from confluent_kafka import KafkaError, KafkaException, Producer
 
 from rivven_client.connection import SLICE_S_MAX, Connection, _create_client
 from rivven_client.failures import ClientFailed, FailureKind, NotAllowed
+from rivven_client.outages import RESTART_S, SLOW_LOGIN_S
 from rivven_client.profile import Profile
 
 
@@ -138,3 +139,25 @@ def test_connection_lost_during_login_is_not_reported_as_refused_credentials(cau
     asked = connection()
     asked._on_error(KafkaError(KafkaError._AUTHENTICATION, f"handshake failed: {KafkaError(cause).str()}"))
     assert asked.refusal() is None
+
+
+@pytest.mark.parametrize(
+    ("answer", "is_refusal"),
+    [("the token cannot be checked now; try again", False), ('{"status":"invalid_token"}', True)],
+)
+def test_client_waits_longer_but_not_forever_while_its_jwt_cannot_be_checked(answer, is_refusal) -> None:
+    connected = connection()
+    outage = connected.outage
+
+    def gives_up_after(seconds: float) -> bool:
+        outage.note_disconnect()
+        outage._confirmed = outage.since + seconds
+        return outage.has_lasted_too_long(0)
+
+    connected._on_error(KafkaError(KafkaError._AUTHENTICATION, f"SASL authentication error: {answer}"))
+    assert isinstance(connected.refusal(), NotAllowed) == is_refusal
+    assert ("identity provider" in connected.unreachable().hint) != is_refusal
+    assert gives_up_after(RESTART_S + 1) == is_refusal
+    assert gives_up_after(RESTART_S + SLOW_LOGIN_S + 1)
+    outage.end()
+    assert gives_up_after(RESTART_S + 1), "the next outage has another cause"
