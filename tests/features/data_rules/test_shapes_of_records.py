@@ -90,7 +90,27 @@ def test_field_that_only_a_dotted_name_has_gets_no_warning(broker, kafka):
     assert "matches nothing" in warnings_of(broker, topic, **{"except": ["phone"]})[0]
 
 
-def test_masked_reader_gets_a_protobuf_decimal_with_one_byte(broker, kafka):
+def test_further_rule_leaves_the_stored_token_of_a_dotted_name(broker, kafka):
+    topic, event = kafka.create_topic(), b'{"owner.phone": "555-0100", "shop.phone": "555-0199"}'
+    warnings_of(broker, topic, when="write", fields=["owner.phone"], mask_patterns={"owner.phone": "{token}"})
+    kafka.produced(topic, event)
+    warnings_of(broker, topic, when="write", fields=["phone"])
+    kafka.produced(topic, event)
+    first, second = map(json.loads, kafka.values(topic))
+    assert len(first["owner.phone"]) == 26 and second == first | {"shop.phone": "****"}
+
+
+def test_log_line_that_quotes_a_url_is_shown_and_cut_off_json_is_withheld(broker, kafka):
+    topic = kafka.create_topic()
+    texts = ('{"id": 1, "owner.phone": "555-01', '[WARN] Get "https://eu.phone.example/v2": EOF')
+    cut_off, line = (json.dumps({"text": each}).encode() for each in texts)
+    warnings_of(broker, topic, fields=["phone"])
+    kafka.produced(topic, cut_off)
+    kafka.produced(topic, line)
+    assert masked_values(broker, topic) == [line]
+
+
+def test_masked_reader_gets_a_protobuf_decimal_with_one_byte_and_its_scale(broker, kafka):
     topic = kafka.create_topic()
     text = 'syntax = "proto3"; import "confluent/type/decimal.proto";'
     text += "message M { confluent.type.Decimal fee = 1; }"
@@ -98,7 +118,7 @@ def test_masked_reader_gets_a_protobuf_decimal_with_one_byte(broker, kafka):
         schema_id = registry.register(f"{topic}-value", text, schemaType="PROTOBUF")
     kafka.produced(topic, prefixed(schema_id, b"\0\x0a\x05\x0a\x01\x2a\x18\x01"))
     assert warnings_of(broker, topic, fields=["fee"]) == []
-    assert masked_values(broker, topic) == [prefixed(schema_id, b"\0\x0a\x03\x0a\x01\0")]
+    assert masked_values(broker, topic) == [prefixed(schema_id, b"\0\x0a\x05\x0a\x01\0\x18\x01")]
 
 
 @pytest.mark.parametrize("config", [{"patterns": ["email"]}, {"except": []}])

@@ -40,6 +40,71 @@ def test_what_a_mask_does_to_a_dotted_name(config, expected):
     assert seen({"card.pan": PAN}, config) == {"card.pan": expected}
 
 
+def with_pattern(field, pattern, **more):
+    return MaskField(fields=(field,), mask_patterns={field: pattern}, **more)
+
+
+@pytest.mark.parametrize(
+    "own",
+    [
+        with_pattern("card.pan", "{token}"),
+        with_pattern("/card.pan", "{token}"),
+        MaskField(except_=(), mask_patterns={"card.pan": "{token}"}),
+    ],
+)
+@pytest.mark.parametrize(
+    "further",
+    [
+        MaskField(fields=("pan",)),
+        MaskField(fields=("/card",)),
+        with_pattern("pan", "{token}", token_domain="other"),
+    ],
+)
+def test_further_rule_changes_no_token_of_a_dotted_name(own, further):
+    kept = token(PAN.encode()).decode()
+    for value, expected in ((PAN, kept), ([PAN], [kept]), ({"x": PAN}, {"x": kept})):
+        assert seen({"card.pan": value}, own, further) == {"card.pan": expected}
+        assert seen({"card.pan": value}, further, own) == {"card.pan": expected}
+
+
+def test_own_rule_of_a_dotted_name_shows_nothing_that_a_further_rule_masks():
+    further = MaskField(fields=("card",))
+    assert seen({"card.pan": PAN}, with_pattern("card.pan", "{last4}"), further) == {"card.pan": "****"}
+    value = {"card.main": {"pan": PAN}}
+    for own in (
+        MaskField(fields=("card.main", "pan"), mask_patterns=LAST4),
+        MaskField(except_=("pan",)),
+    ):
+        assert seen(value, own, further) == {"card.main": {"pan": "****"}}
+
+
+def test_further_rule_that_masks_a_field_by_itself_counts_as_for_any_field():
+    own = with_pattern("card.main", "{token}")
+    for further in (
+        MaskField(fields=("card",), except_=()),
+        MaskField(fields=("card", "main.pan")),
+    ):
+        assert seen({"card.main": {"pan": PAN}}, own, further) == {"card.main": {"pan": "****"}}
+
+
+@pytest.mark.parametrize(("field", "name"), [("/email", "email.opt_in"), ("name", "service.name")])
+def test_no_rule_spares_a_name_that_its_path_selects(field, name):
+    assert seen({name: "x"}, MaskField(fields=(field,), except_=(name,))) == {name: "****"}
+
+
+@pytest.mark.parametrize(
+    ("field", "value"),
+    [
+        ("/m/*/*/pan", {"m": {"a.b": {"pan": PAN}}}),
+        ("*.*.pan", {"a.b": {"pan": PAN}}),
+        ("m.pan", {"m": {"0.1": {"pan": PAN}}}),
+        ("/m/3/3", {"m": {"9.9": PAN}}),
+    ],
+)
+def test_path_passes_through_a_dotted_name_whose_parts_no_rule_names(field, value):
+    assert PAN not in str(seen(value, MaskField(fields=(field,))))
+
+
 def test_an_index_makes_a_name_a_path_without_a_dot():
     value = {"pans[0]": PAN, "pans[0][1]": PAN, "cards[0]": {"number": PAN}, "pans[x]": PAN, "ids[0]": PAN}
     assert seen(value, MaskField(fields=("pans", "cards.number"))) == value | {
@@ -71,8 +136,39 @@ def test_oddly_spelled_dotted_name_is_masked(name):
     assert PAN.encode() not in Rules(MaskField(fields=("pan",))).masked(f'{{"{name}": "{PAN}"}}'.encode())
 
 
-def test_malformed_json_in_a_text_is_withheld_if_it_has_a_selected_dotted_name():
-    assert Rules(MaskField(fields=("pan",))).masked(json.dumps({"t": '{"card.pan": "41'}).encode()) is None
+@pytest.mark.parametrize(
+    "text",
+    [
+        '{"card.pan": "41',
+        '{"id": 7,\r\n' + "\t " * 200 + '"card.pan" : "41',
+        json.dumps({"inner": json.dumps({"id": 7, "card.pan": PAN}, indent=1)})[:-9],
+        '[INFO] got {"pan[0]": "41',
+        "{u'id': 7, u'card.pan': u'41'}",
+        '{/* ours */ "card.pan": "41"}',
+        '{ // ours\n "card.pan": "41"}',
+        '[INFO] got "pan": 41',
+    ],
+)
+def test_malformed_json_in_a_text_is_withheld_if_it_has_a_selected_dotted_name(text):
+    value = json.dumps({"t": text}).encode()
+    assert Rules(MaskField(fields=("pan",))).masked(value) is None
+    assert Rules(MaskField("write", ("pan",))).refusal(value)
+
+
+@pytest.mark.parametrize(
+    "text",
+    [
+        '[ERROR] Get "https://eu.pan.example/v2": EOF',
+        "[warn] cannot open 'pan.csv': no such file",
+        '[ERROR] see https://example.com for "card.pan": unknown',
+        '[ERROR] sending failed\n"eu.pan.example": no such host',
+        '{"level": "error", "text": "lookup \\"eu.pan.example\\": no such h',
+    ],
+)
+def test_quotation_in_a_log_line_is_no_path(text):
+    value = json.dumps({"t": text}).encode()
+    assert Rules(MaskField(fields=("pan",))).masked(value) == value
+    assert Rules(MaskField("write", ("pan",))).stored(value).value == value
 
 
 @pytest.mark.parametrize(
@@ -116,6 +212,7 @@ def test_dotted_name_in_a_key_becomes_a_token_and_keeps_the_one_that_it_has():
     by_path = MaskField(when="write", fields=("id",), token_domain="other")
     assert stored(by_path) == token(b"ann", "other").decode()
     assert stored(MaskField(when="write", fields=("user.id",)), by_path) == token(b"ann").decode()
+    assert stored(MaskField(when="write", except_=()), by_path) == token(b"ann", "\0other").decode()
 
 
 def test_invented_dotted_names_take_no_memory():

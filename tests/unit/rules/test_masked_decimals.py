@@ -4,9 +4,10 @@ import json
 
 import pytest
 
+from rivven.rules.masks import Tokenizer
 from rivven.rules.rule import MaskField
 from tests.unit.rules.avro_values import read, walk, walker, written
-from tests.unit.rules.harness import Rules, prefixed, shape, token
+from tests.unit.rules.harness import TOKEN_KEY, Rules, prefixed, shape, token
 from tests.unit.rules.protobuf_values import library
 
 AMOUNT = b"\x07\xcf"
@@ -61,6 +62,33 @@ def test_decimals_in_protobuf_keep_a_byte(config):
     rules = Rules(config, shapes={1: shape("PROTOBUF", PROTOBUF)})
     masked = rules.masked(prefixed(1, b"\0" + message(AMOUNT, AMOUNT).SerializeToString()))
     assert library(PROTOBUF).FromString(masked[6:]) == message(b"\0", b"")
+
+
+@pytest.mark.parametrize(
+    "config", [MaskField(except_=()), MaskField(fields=("one", "many", "named", "variable"))]
+)
+def test_decimal_in_protobuf_keeps_the_scale_of_its_column(config):
+    def message(each, variable):
+        return library(PROTOBUF)(one=each, many=[each], named={"a": each}, variable=variable)
+
+    clear = message({"value": AMOUNT, "precision": 4, "scale": 2}, {"value": AMOUNT, "scale": 2})
+    rules = Rules(config, shapes={1: shape("PROTOBUF", PROTOBUF)})
+    masked = rules.masked(prefixed(1, b"\0" + clear.SerializeToString()))
+    assert library(PROTOBUF).FromString(masked[6:]) == message({"value": b"\0", "scale": 2}, {"value": b"\0"})
+
+
+def test_scale_in_protobuf_is_masked_if_a_rule_names_it():
+    rules = Rules(MaskField(fields=("scale",)), shapes={1: shape("PROTOBUF", PROTOBUF)})
+    masked = rules.masked(prefixed(1, b"\0" + library(PROTOBUF)(one={"scale": 2}).SerializeToString()))
+    assert library(PROTOBUF).FromString(masked[6:]).one.scale == 0
+
+
+def test_decimal_in_a_protobuf_key_keeps_its_tokens():
+    shapes = {1: shape("PROTOBUF", PROTOBUF)}
+    rules = Rules(MaskField(fields=("one",)), shapes=shapes, subjects={"t-key": (1,)})
+    key = prefixed(1, b"\0" + library(PROTOBUF)(one={"value": AMOUNT, "scale": 2}).SerializeToString())
+    masked = library(PROTOBUF).FromString(rules.seen((key, b"{}")).key[6:]).one
+    assert (masked.value, masked.scale) == (token(AMOUNT), Tokenizer(TOKEN_KEY, "").of_number(2, 64))
 
 
 @pytest.mark.parametrize("config", [MaskField(except_=("kept",)), MaskField(fields=("pay",))])
