@@ -1,6 +1,7 @@
 """The search finds what a schema has encoded, or says that it could not, and takes nobody else's record."""
 
 import json
+import struct
 from io import BytesIO
 from uuid import UUID
 
@@ -173,6 +174,44 @@ def test_encoded_data_inside_a_header_or_a_field_of_bytes_is_named(desk):
     desk.send(topic, ("1", "v"), headers={"old-key": inner})
     [warning] = desk.find(topic, keys=[ANN]).warnings
     assert f"2 unlisted records {NOT_WHOLE}" in warning
+
+
+def test_long_field_of_bytes_is_named_only_if_it_begins_with_a_numeric_schema_id(desk):
+    topic = desk.topic()
+    write = key_writer(desk, f"{topic}-value", "bytes")
+    line_in_wkb = struct.pack("<BII12d", 1, 2, 6, *range(12))
+    desk.send(topic, *(("1", write(each)) for each in (line_in_wkb, b"\0" + bytes(range(128, 228)))))
+    assert not desk.find(topic, keys=[ANN]).warnings
+    desk.send(topic, ("1", write(UNKNOWN_ID + bytes(70))))
+    [warning] = desk.find(topic, keys=[ANN]).warnings
+    assert f"1 unlisted records {NOT_WHOLE}" in warning and "offset 2 " in warning
+
+
+def test_long_key_value_or_header_with_an_unknown_guid_is_named(desk):
+    encoded = b"\1" + bytes(range(128, 228))
+    topic = desk.topic((encoded, "v"), ("1", encoded))
+    desk.send(topic, ("1", "v"), headers={"old-value": encoded})
+    [warning] = desk.find(topic, keys=[ANN]).warnings
+    assert f"3 unlisted records {NOT_WHOLE}" in warning
+
+
+GUID = UUID("00112233-4455-6677-8899-aabbccddeeff")
+WINDOWED = GUID.bytes + (1_800_000_000_000).to_bytes(8)
+
+
+@pytest.mark.parametrize(
+    ("key", "identifier", "as_bytes"),
+    [
+        (b"\x08\x86\xf0\x02", ANN, 143060994),
+        (WINDOWED, str(GUID), WINDOWED.hex()),
+        (GUID.bytes_le, str(GUID), "33221100554477668899aabbccddeeff"),
+    ],
+    ids=["Protobuf", "windowed UUID", ".NET"],
+)
+def test_key_that_is_not_recognized_is_found_by_its_bytes_as_the_manual_says(desk, key, identifier, as_bytes):
+    topic = desk.topic((key, "v"))
+    assert not desk.find(topic, keys=[identifier]).records
+    assert offsets(desk.find(topic, keys=[identifier, as_bytes])) == {topic: [0]}
 
 
 def test_windowed_long_key_is_a_near_miss(desk):
