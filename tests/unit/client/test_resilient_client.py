@@ -267,9 +267,31 @@ def test_unanswered_calls_in_a_row_open_the_circuit_for_every_kind_of_call(servi
     assert (service.waits, client.stats().repeats) == ([], 0)
 
 
-def test_retries_of_a_read_open_the_circuit_and_end_there(service):
-    service.start()
-    assert service.call("read", Unavailable) == (5, CircuitOpen)
+def test_read_counts_once_however_often_it_is_retried(service):
+    client = service.start(deadline_s=1000)
+    assert service.call("read", Unavailable) == (11, Unavailable)
+    assert service.call("send") == (1, None)
+    for _ in range(5):
+        assert client.stats().circuit == "closed"
+        assert service.call("read", Unavailable) == (1, Unavailable)
+    assert service.call("send") == (0, CircuitOpen)
+
+
+def test_read_is_not_retried_once_other_calls_have_opened_the_circuit(service):
+    def fail_beside_a_send():
+        service.call("send", Unavailable)
+        raise Unavailable("down")
+
+    client = service.start(failures_max=1)
+    service.call("read", fail_beside_a_send)
+    assert (client.stats().circuit, client.stats().repeats) == ("open", 0)
+
+
+def test_read_that_probes_an_open_circuit_is_not_retried(service):
+    service.start(failures_max=1)
+    service.call("send", Unavailable)
+    service.now += 11
+    assert service.call("read", Unavailable) == (1, Unavailable)
 
 
 @pytest.mark.parametrize(("options", "open_s"), [({}, 10), ({"open_s": 3}, 3)])
