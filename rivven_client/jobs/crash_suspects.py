@@ -9,7 +9,9 @@ Terms:
   released it. A job that keeps raising exceptions in this worker has no unexplained deliveries.
 - The broker *insures* a worker's lock on a last delivery. If that lock expires, the job gets a *spare
   delivery*, beyond the group's limit. It needs share.jobs.enable, and a broker of 0.6.0.
-- A *suspect* is a job whose unexplained deliveries are half of the limit, or a job in a spare delivery.
+- A *suspect* is a job in its last delivery whose unexplained deliveries are half of the limit, or a job in a
+  spare delivery. Before its last delivery a crash costs a job little, and most such jobs have only raised
+  exceptions in another worker.
 - A suspect's *patience* is how long it waits for other jobs, and also how long it then keeps new ones away.
 
 The states of a suspect, in which `Holding` keeps it:
@@ -38,7 +40,8 @@ Why a culprit still becomes a dead letter:
 Why no worker stalls: patience is finite, so a job may wait for another job of its own queue.
 
 Without insurance the same states apply, but they protect a suspect only within its patience. Without lock
-renewal it does not wait at all, because that would use up its lock.
+renewal it does not wait at all, because that would use up its lock. So there a job is a suspect before its
+last delivery too.
 """
 
 from __future__ import annotations
@@ -56,7 +59,7 @@ if TYPE_CHECKING:
 WORKER_RACK = "rivven-worker"
 """The end of a member's client.rack, by which it asks the broker to insure its locks."""
 PATIENCE_S = 30.0
-"""The patience of a job that has just become a suspect. It doubles with each further unexplained delivery."""
+"""A suspect's patience if half of its deliveries are unexplained. It doubles with each further one."""
 LONG_PATIENCE_S = 300.0
 """Only spare deliveries double the patience beyond this, since the others may have been ordinary failures."""
 REMEMBERED_JOBS = 10_000
@@ -90,7 +93,7 @@ class Suspects:
                 self._failures.popitem(last=False)
 
     def patience_s(self, message: Message, deliveries_max: float) -> float:
-        """Returns the job's patience, which is 0 unless it is a suspect."""
+        """Returns the job's patience, which is 0 unless it has lost enough deliveries to be a suspect."""
         deliveries = message.delivery_count() or 1
         if deliveries == 1:
             return 0.0

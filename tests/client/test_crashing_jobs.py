@@ -4,6 +4,7 @@ import subprocess
 import sys
 import threading
 import time
+from collections import Counter
 from contextlib import ExitStack
 
 import pytest
@@ -93,7 +94,10 @@ class WornQueue:
         for delivery in range(deliveries):
             if delivery:
                 self.release(first, last)
-            assert len(self.member.wait()) == last - first + 1
+            held = []
+            while len(held) < last - first + 1:  # The more deliveries they have had, the fewer come at once.
+                held += self.member.wait()
+            assert len(held) == last - first + 1
 
     def release(self, first, last):
         assert self.member.acknowledge((first, last, RELEASE)) == 0
@@ -211,13 +215,55 @@ def test_suspects_run_one_at_a_time_and_their_wait_costs_no_delivery(request, re
     suspects = [b"a", b"b", b"c", b"d"]
     with Client(broker.connection()) as wire:
         jobs = WornQueue(wire, broker, *suspects, limit=5)
-        jobs.wear(0, 3, deliveries=3)
+        jobs.wear(0, 3, deliveries=4)
         jobs.release(0, 3)
         jobs.put(b"new")
         with jobs.working(handler):
             until(jobs.is_empty)
-    assert sorted(handler.begun) == [*((value, 4) for value in suspects), (b"new", 1)]
+    assert sorted(handler.begun) == [*((value, 5) for value in suspects), (b"new", 1)]
     assert not any(handler.beside.values())
+
+
+@pytest.mark.parametrize("failures", [5, 8])
+def test_jobs_that_have_raised_in_another_worker_run_side_by_side(current, wire, failures):
+    jobs = WornQueue(wire, current, b"a", b"b", b"c", b"d", limit=10)
+    jobs.wear(0, 3, deliveries=failures)
+    jobs.release(0, 3)
+    jobs.put(b"new")
+    together, begun = threading.Barrier(5), []
+
+    def handle(job):
+        together.wait(25)  # Less than a suspect's patience.
+        begun.append(job.deliveries)
+
+    with jobs.working(handle):
+        until(lambda: len(begun) == 5 or together.broken)
+    assert sorted(begun) == [1, *[failures + 1] * 4]
+
+
+def test_job_of_a_plain_share_group_is_a_suspect_before_its_last_delivery(current, wire, caplog):
+    caplog.set_level("INFO", "rivven_client")
+    jobs = WornQueue(wire, current, b"suspect", limit=10, notes="false")
+    jobs.wear(0, 0, deliveries=5)
+    jobs.release(0, 0)
+    with jobs.working(Company()):
+        until(jobs.is_empty)
+    assert has_arrived(caplog, jobs, 0)
+
+
+@pytest.mark.nightly
+def test_neighbours_of_a_job_that_kills_its_worker_start_at_most_ten_times(current, wire, tmp_path):
+    """The neighbours end only after nine crashes, so each of those may hit them."""
+    jobs = WornQueue(wire, current, b"good-a", b"fatal", b"good-b", limit=10, lock_ms=2000)
+    with ExitStack() as stack:
+        worker = SupervisedWorker(stack, jobs, tmp_path, fatal_s=0.5)
+        worker.open("fatal")
+        worker.supervise_until(lambda: "fatal:9" in worker.begun())
+        assert worker.process.wait(60) == CRASHED
+        worker.open("good-a", "good-b")
+        assert worker.finish() == [b"fatal"]
+    starts = Counter(each.partition(":")[0] for each in worker.begun())
+    assert max(starts["good-a"], starts["good-b"]) <= 10
 
 
 def has_arrived(caplog, jobs, offset):
@@ -248,11 +294,11 @@ def test_wait_of_a_suspect_counts_towards_neither_its_time_limit_nor_its_lock(re
     handler, suspects = Company(seconds=1), [b"%d" % number for number in range(16)]
     with Client(released.connection()) as wire:
         jobs = WornQueue(wire, released, *suspects, limit=5, lock_ms=5000)
-        jobs.wear(0, 15, deliveries=3)
+        jobs.wear(0, 15, deliveries=4)
         jobs.release(0, 15)
         with working(jobs.name, handler, concurrency=16, time_limit_s=5, **jobs.login):
             until(jobs.is_empty, 120)
-    assert sorted(handler.begun) == sorted((value, 4) for value in suspects)
+    assert sorted(handler.begun) == sorted((value, 5) for value in suspects)
 
 
 @pytest.mark.parametrize("reason", ["the wait is over", "no notes", "a stop"])
