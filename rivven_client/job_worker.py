@@ -83,7 +83,7 @@ class Worker(Generic[Value]):
                 while not ended.done() and not state.abandoned:
                     await asyncio.wait([ended], timeout=POLL_S)
             finally:
-                state.stop(at_once=True)
+                self._slots.abandon()
                 for task in self._tasks.values():
                     task.cancel()
                 await asyncio.wait([ended, *self._tasks.values()], timeout=CLOSE_S)

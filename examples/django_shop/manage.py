@@ -5,6 +5,7 @@ rivven cache create shop-results --ttl 1d
 python manage.py rivven_worker
 gunicorn shop.wsgi --threads 4
 curl -X POST 127.0.0.1:8000/receipts/ann@example.com
+python manage.py test shop
 """
 
 import os

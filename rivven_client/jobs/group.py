@@ -8,9 +8,10 @@ import time
 from collections.abc import Mapping, Sequence
 from contextlib import closing, suppress
 from dataclasses import replace
+from datetime import UTC, datetime
 from typing import TYPE_CHECKING, NamedTuple
 
-from rivven_client.admin.groups import alter_group, group_from_api, group_settings
+from rivven_client.admin.groups import GroupInfo, JobsInfo, alter_group, group_from_api, group_settings
 from rivven_client.admin.own_rights import may_on_group, sees_group_settings
 from rivven_client.admin.topics import offset_bounds, partition_numbers
 from rivven_client.connection import Connection
@@ -188,7 +189,7 @@ def with_admin_api(connection: Connection) -> Connection:
 
 
 def finished_up_to(
-    connection: Connection, group: str, topics: Sequence[str], terms: GroupTerms
+    connection: Connection, group: GroupInfo, topics: Sequence[str], terms: GroupTerms
 ) -> dict[PartitionByName, int] | None:
     """Returns each partition's end offset if the share group has finished every job it can get, or else None.
 
@@ -197,9 +198,7 @@ def finished_up_to(
     from confluent_kafka import IsolationLevel, TopicPartition
     from confluent_kafka.admin import OffsetSpec
 
-    if (found := group_from_api(connection, group)) is None:
-        return None
-    begun = {(each.topic, each.partition): each for each in found.offsets}
+    begun = {(each.topic, each.partition): each for each in group.offsets}
     partitions = [(topic, number) for topic in topics for number in partition_numbers(connection, topic)]
     if not begun.keys() >= set(partitions):
         return None
@@ -213,3 +212,22 @@ def finished_up_to(
         if known.committed < end or known.lag is None or known.lag > known.end - end:
             return None
     return ends
+
+
+def describe_unfinished(jobs: JobsInfo | None) -> str:
+    """Says which jobs keep a queue from being empty, in the words of `rivven group describe`."""
+    if jobs is None:
+        return "the broker does not count them"
+    counts = {
+        "waiting": jobs.waiting,
+        "delayed": jobs.delayed,
+        "running": jobs.running,
+        "retrying": jobs.retrying,
+        "unwritten": jobs.unwritten,
+        "lost": jobs.lost,
+    }
+    text = ", ".join(f"{count} {state}" for state, count in counts.items() if count) or "none is counted yet"
+    if jobs.next_due_ms is not None:
+        due = datetime.fromtimestamp(jobs.next_due_ms / 1000, UTC)
+        text += f"; the next is due at {due:%Y-%m-%d %H:%M:%S} UTC"
+    return text

@@ -127,6 +127,11 @@ class JobRuns:
         with self._lock:
             return job.identity in self._runs
 
+    def unfinished(self) -> list[Job[Any]]:
+        """The jobs that run, apart from the hung ones, whose deliveries have failed already."""
+        with self._lock:
+            return [run.job for run in self._runs.values() if run.delivery is not None]
+
     def has_timed_out(self, job: Job[Any]) -> bool:
         """Whether the running job was cancelled for its time limit."""
         with self._lock:
@@ -179,8 +184,7 @@ class JobRuns:
         assert run.delivery is not None
         (job, report), run.delivery, run.due = run.delivery, None, math.inf
         self.hung += 1
-        text = "job %s-%d@%d cannot be stopped, so it keeps its slot until it ends"
-        _log.warning(text, job.topic, job.partition, job.offset)
+        _log.warning("%s cannot be stopped, so it keeps its slot until it ends", job_name(job))
         self._report_hung(job, report, run.verdict)
 
     def _report_hung(self, job: Job[Any], report: Report, why: BaseException | None) -> None:
@@ -205,6 +209,10 @@ class JobRuns:
             run.verdict.__cause__, error = error, run.verdict  # The cause shows where the job has waited.
         latest, report = run.delivery
         report((latest, error))
+
+
+def job_name(job: Job[Any]) -> str:
+    return f"job {job.topic}-{job.partition}@{job.offset}"
 
 
 def _digest(identity: Hashable) -> bytes:

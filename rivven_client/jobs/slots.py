@@ -27,15 +27,16 @@ from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager
 from typing import Any
 
+from rivven_client.admin.groups import JobsInfo, group_from_api
 from rivven_client.connection import Connection
 from rivven_client.credentials import profile_for
 from rivven_client.failures import ClientFailed, FailureKind, NotAllowed, Refused
 from rivven_client.fork_and_exit import inherited_client_error, register_after_fork
 from rivven_client.formats import Format
 from rivven_client.jobs import Job, JobTimedOut, WorkerOptions, check_worker_arguments
-from rivven_client.jobs.group import finished_up_to, prepare_group, with_admin_api
+from rivven_client.jobs.group import describe_unfinished, finished_up_to, prepare_group, with_admin_api
 from rivven_client.jobs.lock_renewal import CoordinatorLink, LockRenewer
-from rivven_client.jobs.running_jobs import Cancel, JobRuns, LockExpired, TimedOut
+from rivven_client.jobs.running_jobs import Cancel, JobRuns, LockExpired, TimedOut, job_name
 from rivven_client.jobs.share_consumer import TICK_S, Holding, JobMember, Start, WorkerState
 
 MEMBERS_MAX = 64
@@ -55,6 +56,10 @@ LAST_FETCH_S = 3.0
 """How long a share consumer that closes may still have a fetch under way."""
 EMPTY_S = 0.1
 """How often a worker that runs until its queue is empty asks for the backlog."""
+QUIET_S = 10.0
+"""How long such a worker gets no job before it logs what it waits for. It logs delayed jobs at once."""
+
+_DEFAULT_HANDLERS = (signal.SIG_DFL, signal.default_int_handler)
 
 _now = time.monotonic
 _log = logging.getLogger("rivven_client")
@@ -79,12 +84,20 @@ class JobSlots:
         self.state = WorkerState(topics, group, values, options, profile_for(options))
         self.concurrency = self._free = options.get("concurrency", 1)
         self.timed_out: TimedOut | None = None
+        self.name_of: Callable[[Job[Any]], str] = job_name
+        """Names a job in the log."""
+        self.defers_handlers = False
+        """Whether a signal also stops the worker if the program has a handler for it."""
+        self.deferred_signals: set[int] = set()
+        """The signals that have arrived, and have not reached the program's handler."""
         self._stop_timeout_s = options.get("stop_timeout_s", 20.0)
         self._members: list[JobMember] = []
         self._members_max = min(2 * self.concurrency + 6, MEMBERS_MAX)
         self._lock = threading.Lock()
         self._fetched_at = self._add_at = 0.0
         self._began = False
+        self._abandoning = threading.Lock()
+        self._cut_off = False
         self._pid: int | None = None
         self._handlers: dict[int, Any] = {}
         self._signals = itertools.count()
@@ -94,7 +107,8 @@ class JobSlots:
     def running(self, *signals: int) -> Iterator[None]:
         """A context manager around a worker's run, which may happen only once.
 
-        Inside it, each of `signals` that the program does not handle stops the worker.
+        Inside it, each of `signals` stops the worker, unless the program ignores it or, without
+        `defers_handlers`, handles it.
         """
         if self._pid not in (None, os.getpid()):
             raise inherited_client_error("worker")
@@ -103,14 +117,18 @@ class JobSlots:
         self._pid = os.getpid()
         if threading.current_thread() is threading.main_thread():
             for number in signals:
-                if signal.getsignal(number) in (signal.SIG_DFL, signal.default_int_handler):
-                    self._handlers[number] = signal.signal(number, self._on_signal)
+                handler = signal.getsignal(number)
+                if handler in _DEFAULT_HANDLERS or (self.defers_handlers and callable(handler)):
+                    self._handlers[number] = handler
+                    signal.signal(number, self._on_signal)
         try:
             yield
         finally:
             self._restore_signals()
 
-    def _on_signal(self, *_: object) -> None:
+    def _on_signal(self, number: int, _frame: object) -> None:
+        if self._handlers[number] not in _DEFAULT_HANDLERS:
+            self.deferred_signals.add(number)
         self.state.stop(at_once=next(self._signals) > 0)
 
     def _restore_signals(self) -> None:
@@ -155,7 +173,7 @@ class JobSlots:
             self._wait(math.inf, lambda: not state.retiring)
             self._wait(self._stop_timeout_s, lambda: state.abandoned)
         finally:
-            state.stop(at_once=True)
+            self.abandon()
             self._wait(CLOSE_S, lambda: False)
             if self._has_pending_work():
                 _log.warning("the worker has stopped without the broker's answer, so jobs may run again")
@@ -164,6 +182,15 @@ class JobSlots:
             state.masks.close()
         if state.failure is not None:
             raise state.failure
+
+    def abandon(self) -> None:
+        """Stops the worker at once, and logs the jobs that this cuts off. Call it before cancelling them."""
+        with self._abandoning:
+            if self._began and not self._cut_off:
+                self._cut_off = True
+                for job in self.runs.unfinished():
+                    _log.warning("%s is cut off, because the worker stops before its end", self.name_of(job))
+        self.state.stop(at_once=True)
 
     def _has_pending_work(self) -> bool:
         return bool(self._members) or (self.state.renewer is not None and self.state.renewer.busy)
@@ -181,15 +208,18 @@ class JobSlots:
         The broker must report the same end offsets twice, because a job may queue another while they are
         being read.
         """
-        state, before = self.state, None
+        state, before, began = self.state, None, _now()
         try:
             while not state.stopping:
+                ends = None
                 try:
-                    ends = finished_up_to(connection, state.group, state.topics, state.terms)
+                    if (group := group_from_api(connection, state.group)) is not None:
+                        ends = finished_up_to(connection, group, state.topics, state.terms)
+                        if ends is None:
+                            self._warn_of_waiting(group.jobs, began)
                 except (NotAllowed, Refused):
                     raise
                 except ClientFailed as failure:
-                    ends = None
                     state.warn("cannot tell whether the queue is empty", failure)
                 if ends is not None and ends == before:
                     state.stop()
@@ -199,6 +229,11 @@ class JobSlots:
             state.fail(error)
         finally:
             connection.close()
+
+    def _warn_of_waiting(self, jobs: JobsInfo | None, began: float) -> None:
+        is_quiet = _now() - max(began, self._fetched_at) > QUIET_S
+        if is_quiet or (jobs is not None and jobs.delayed):
+            self.state.warn("the worker waits for unfinished jobs", describe_unfinished(jobs))
 
     def _reserve_free_slots(self) -> None:
         """Reserves the worker's free concurrency slots for the share consumer whose fetch size fits them

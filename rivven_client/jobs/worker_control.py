@@ -30,6 +30,18 @@ class WorkerControl:
         """Lets `sys.exit` fail only its job. Tasks call code that was written as a command."""
         self._state.fatal_errors = (KeyboardInterrupt,)
 
+    def name_jobs(self, name_of: Callable[[Job[Any]], str]) -> None:
+        """Says how the log names a job that a stop cuts off."""
+        self._slots.name_of = name_of
+
+    def defer_signal_handlers(self) -> set[int]:
+        """Lets a signal stop the worker even if the program has a handler for it.
+
+        Returns a set that collects such signals. The caller raises them again once the worker has run.
+        """
+        self._slots.defers_handlers = True
+        return self._slots.deferred_signals
+
     @property
     def delivery_limit(self) -> float:
         """The group's limit of deliveries. It is infinite if the worker may not read it."""

@@ -2,6 +2,8 @@
 
 import json
 import os
+import re
+import shutil
 import socket
 import subprocess
 from contextlib import closing, contextmanager
@@ -14,12 +16,14 @@ from rivven_client import TLS, sync
 from rivven_client.jobs.queues import create_queue
 from tests.architecture.source import ROOT
 from tests.client.django_python import SITE, django_python
+from tests.dev.runbook import blocks
 from tests.shipped.broker import ShippedBroker
 from tests.shipped.waiting import until
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(600)]  # The first run installs a Python.
 
 EXAMPLE = ROOT / "examples/django_shop"
+GUIDE = ROOT / "docs/use/django.md"
 
 
 @pytest.fixture(scope="module")
@@ -105,6 +109,89 @@ def test_example_under_gunicorn_queues_tasks_that_its_worker_runs(python, env, t
             assert [ask("GET", each)["value"] for each in paths] == [f"sent to {each}" for each in addresses]
 
     assert worker_log.read_text().count("mailed") == len(addresses)
+
+
+def files_of_the_guide(heading):
+    """The blocks of a section, by the file name in their first line."""
+    return dict(
+        re.fullmatch(r"# (\S+)\n(.*)", text, re.DOTALL).groups() for _, text in blocks(GUIDE, heading)
+    )
+
+
+FURTHER_TESTS = """
+from django.core.management import CommandError, call_command
+from django.tasks import default_task_backend
+from django.test import TestCase, override_settings
+
+from shop.tasks import order, send_receipt
+from shop.testing import QueueTestCase
+
+
+class Leftovers(QueueTestCase):
+    def test_1_leaves_a_delayed_task_and_runs_no_worker(self):
+        order("left@example.com")
+
+    def test_2_does_not_wait_for_it(self):
+        call_command("rivven_worker", "--until-empty")
+
+
+class OwnSetUp(QueueTestCase):
+    def setUp(self):
+        pass
+
+    def test_reaches_no_queue(self):
+        send_receipt.enqueue("careless@example.com")
+        with self.assertRaises(CommandError):
+            call_command("rivven_worker", "--until-empty")
+
+
+@override_settings(TASKS={"default": {"BACKEND": "django.tasks.backends.dummy.DummyBackend"}})
+class Delays(TestCase):
+    def test_delay_is_seen(self):
+        order("later@example.com")
+        self.assertEqual([bool(each.task.run_after) for each in default_task_backend.results], [True, False])
+"""
+
+
+def test_tests_of_the_guide_leave_the_waiting_tasks_of_the_application_alone(python, env, tmp_path):
+    recipe, project = files_of_the_guide("Test your tasks"), files_of_the_guide("Set it up")
+    assert recipe == {name: (EXAMPLE / name).read_text() for name in ("shop/testing.py", "shop/tests.py")}
+    # The example's test has the prefix shop- on this broker.
+    settings = project.pop("settings.py").replace('"shop-', '"real-')
+    settings += 'DATABASES = {"default": {"ENGINE": "django.db.backends.sqlite3", "NAME": "shop.sqlite3"}}'
+    project |= {"shop/__init__.py": "", "shop/settings.py": settings, "shop/test_more.py": FURTHER_TESTS}
+    (tmp_path / "shop").mkdir()
+    for name, text in (project | recipe).items():
+        (tmp_path / name).write_text(text)
+    shutil.copy(EXAMPLE / "manage.py", tmp_path)
+
+    def manage(*words):
+        how = {"env": env, "cwd": tmp_path, "capture_output": True, "text": True, "timeout": 200}
+        done = subprocess.run([python, "manage.py", *words], **how)
+        assert done.returncode == 0, done.stderr
+        return done.stdout + done.stderr
+
+    login = {"auth": (env["RIVVEN_USER"], env["RIVVEN_PASSWORD"]), "tls": TLS(env["RIVVEN_CA"])}
+    with sync.Admin(servers=env["RIVVEN_SERVERS"], admin_url=env["RIVVEN_ADMIN_URL"], **login) as admin:
+
+        def state():
+            ends = [admin.topic(each).partitions[0].latest for each in ("real-default", "cache.real-results")]
+            return ends, admin.group("real-default").jobs, admin.topics(), admin.groups(all_kinds=True)
+
+        create_queue(admin.connection, "real-default", partitions=1)
+        admin.create_cache("real-results", timedelta(days=1), partitions=1)
+        manage("shell", "-c", "from shop.tasks import *\nfor n in range(20): send_receipt.enqueue(n)")
+        before = until(lambda: admin.group("real-default").jobs.waiting == 20 and state())
+
+        assert "Ran 6 tests" in manage("test", "shop")
+        until(lambda: state() == before, why=state)
+
+
+def test_example_passes_its_own_tests(python, env, tmp_path):
+    command = [python, EXAMPLE / "manage.py", "test", "shop"]
+    done = subprocess.run(command, env=env, cwd=tmp_path, capture_output=True, text=True, timeout=200)
+    assert done.returncode == 0, done.stderr
+    assert "Ran 2 tests" in done.stderr
 
 
 ENQUEUING = """

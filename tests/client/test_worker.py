@@ -8,6 +8,7 @@ import subprocess
 import sys
 import threading
 from contextlib import contextmanager
+from datetime import UTC, datetime
 
 import pytest
 
@@ -27,12 +28,13 @@ from rivven_client import (
 )
 from rivven_client.admin.security import Rule
 from rivven_client.client_thread import in_thread
+from rivven_client.jobs import slots
 from rivven_keys.keyring_file import keyring_at
 from tests.conformance.client import Client, fresh
 from tests.conformance.sharing import Sharer
 from tests.shipped.broker import ShippedBroker
 from tests.shipped.plain_logins import PlainLoginBroker
-from tests.shipped.tenants import make_tenant
+from tests.shipped.tenants import admin_of, make_tenant
 from tests.shipped.threads import NewThreads
 from tests.shipped.waiting import until
 from tests.shipped.workers import both, login_of, scram_login_of, with_threads
@@ -200,7 +202,7 @@ def test_job_worker_takes_only_jobs_it_can_start_and_releases_unfinished_ones(qu
     assert (len(started), queue.take(4)) == (4, [(b"x", 2)] * 4)
 
 
-def test_cancelling_a_worker_cancels_and_releases_its_running_jobs(queue):
+def test_cancelling_a_worker_cancels_and_releases_its_running_jobs(queue, caplog):
     async def main():
         started = asyncio.Queue()
 
@@ -219,6 +221,58 @@ def test_cancelling_a_worker_cancels_and_releases_its_running_jobs(queue):
     queue.put(b"x")
     asyncio.run(main())
     assert queue.take(1) == [(b"x", 2)]
+    assert caplog.text.count(f"{queue.name}-0@0 is cut off") == 1
+
+
+@both
+def test_job_worker_logs_only_the_job_that_its_stop_cuts_off(queue, kind, gate, caplog):
+    queue.put(b"quick", b"long")
+    started = []
+
+    def handle(job):
+        started.append(job)
+        if job.value == b"long":
+            gate.wait()
+
+    with queue.working(handle, kind, stop_timeout_s=0):
+        until(lambda: len(started) == 2)
+    assert re.findall(r"(\S+) is cut off", caplog.text) == [f"{queue.name}-0@1"]
+
+
+def test_until_empty_logs_a_delayed_job_and_still_waits_for_it(queue, caplog, monkeypatch):
+    monkeypatch.setattr(slots, "QUIET_S", 1000)
+    queue.set({"share.jobs.enable": "true"})
+    queue.put(b"now")
+    queue.drain(print)
+    assert "waits for" not in caplog.text
+
+    with sync.Producer(**queue.login) as producer:
+        producer.send(queue.name, b"later", delay=7200)
+    worker, run = with_threads(queue.name, group=queue.name, handler=print, **queue.login)
+    ended = in_thread(lambda: run(until_empty=True))
+    try:
+        until(lambda: "1 delayed" in caplog.text)
+        with admin_of(queue.broker) as admin:
+            due = datetime.fromtimestamp(admin.group(queue.name).jobs.next_due_ms / 1000, UTC)
+        assert f"{due:%H:%M:%S}" in caplog.text
+        assert not ended.done()
+    finally:
+        worker.stop()
+        ended.result(60)
+    assert caplog.text.count("waits for") == 1
+
+
+def test_until_empty_logs_the_job_of_another_worker_and_returns_after_it(queue, gate, caplog, monkeypatch):
+    monkeypatch.setattr(slots, "QUIET_S", 0.1)
+    queue.put(b"long")
+    started = threading.Event()
+    with queue.working(lambda job: (started.set(), gate.wait())):
+        until(started.is_set)
+        ended = in_thread(lambda: queue.drain(print))
+        until(lambda: "1 running" in caplog.text)
+        assert not ended.done()
+        gate.set()
+        ended.result(60)
 
 
 def test_job_worker_retry_pauses_end_before_the_lock_and_an_overlong_job_is_logged(queue, gate, caplog):
