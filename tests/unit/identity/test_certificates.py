@@ -10,17 +10,21 @@ from cryptography.x509.oid import NameOID as N
 from hypothesis import given
 from hypothesis import strategies as st
 
+from rivven.clock import SystemClock
 from rivven.identity.authenticator import Authenticated, Credential, Rejected
 from rivven.identity.certificates import (
     CertificateAuthentication,
     read_certificate,
+    read_credential,
 )
 from rivven.identity.external_principal_names import ExternalNames
 from rivven.identity.principal_rules import name_mapping
 from rivven.rights.authorizer import Subject
-from rivven.tls.certificate import MalformedCertificate
+from rivven.tls.certificate import NODE_DOMAIN, MalformedCertificate
+from rivven.tls.client_trust import ClientTrust
 from rivven.tls.x509_names import distinguished_name
 from rivven.types import Principal
+from tests.shipped.authority import Authority
 from tests.shipped.client_certificates import ClientAuthority, ClientFiles
 
 NOW_MS = 0
@@ -87,8 +91,20 @@ def test_read_certificate_returns_names_serial_fingerprint_and_expiry(shop: Clie
     assert found.issuer == "CN=Rivven clients authority"
     assert (found.serial, found.fingerprint) == (shop.serial, shop.fingerprint)
     assert found.not_after_ms == int(shop.parsed.not_valid_after_utc.timestamp() * 1000)
-    assert found.credential.serial == shop.serial
-    assert found.credential.id == shop.fingerprint
+    assert found.credential == Credential(
+        "certificate",
+        shop.fingerprint,
+        issuer="CN=Rivven clients authority",
+        subject="CN=shop,O=Shop",
+        issued_at_ms=int(shop.parsed.not_valid_before_utc.timestamp() * 1000),
+        serial=shop.serial,
+    )
+    assert read_credential(shop.der) == found.credential
+
+
+def test_read_certificate_returns_every_name(authority: ClientAuthority) -> None:
+    names = read_certificate(authority.issue("a", "b", dns=["c", "d"], uris=["urn:e", "urn:f"]).der).names
+    assert (names.common_names, names.dns_names, names.uris) == (("a", "b"), ("c", "d"), ("urn:e", "urn:f"))
 
 
 @given(st.binary(max_size=400))
@@ -134,6 +150,15 @@ def test_client_certificate_gives_a_principal_until_it_expires(shop: ClientFiles
     assert found.expires_at_ms == end
     assert found.credential.kind == "certificate"
     assert "has expired" in reason(authentication(Local()).verify(shop.der, end))
+    assert "has expired" in reason(authentication(Local()).verify(shop.der, end + 1))
+    assert isinstance(authentication(Local()).verify(shop.der, end - 1), Authenticated)
+
+
+def test_certificate_that_names_a_node_among_others_is_no_clients(authority: ClientAuthority) -> None:
+    of_a_node = authority.issue("shop", dns=["a.example.com", f"node-1{NODE_DOMAIN}", "b.example.com"])
+    assert "cluster node" in reason(authentication(Local()).verify(of_a_node.der, NOW_MS))
+    similar = authority.issue("shop", dns=[f"node-1{NODE_DOMAIN}.example.com"])
+    assert isinstance(authentication(Local()).verify(similar.der, NOW_MS), Authenticated)
 
 
 def test_certificate_with_a_local_name_is_refused_unless_a_prefix_sets_it_apart(
@@ -150,6 +175,9 @@ def test_certificate_with_a_local_name_is_refused_unless_a_prefix_sets_it_apart(
     assert isinstance(authentication(Local()).verify(group.der, NOW_MS), Authenticated)
     assert isinstance(
         authentication(Local(users=["shop"]), prefix="x:").verify(shop.der, NOW_MS), Authenticated
+    )
+    assert "local user" in reason(
+        authentication(Local(users=["x:shop"]), prefix="x:").verify(shop.der, NOW_MS)
     )
 
 
@@ -170,6 +198,9 @@ def test_revoked_certificate_ends_live_sessions_and_refuses_new_ones(shop: Clien
     assert known.still_valid(subject, identity.credential) is None
     local.revoked.add(shop.serial)
     assert known.still_valid(subject, identity.credential) == "revoked here"
+    by_password = Subject(identity.principal, "10.0.0.1", mechanism="SCRAM-SHA-256")
+    assert known.still_valid(by_password, identity.credential) == "revoked here"
+    assert known.still_valid(by_password, Credential("exchanged", serial=shop.serial)) is None
     assert reason(known.verify(shop.der, NOW_MS)) == "revoked here"
     assert isinstance(known.check(shop.der, NOW_MS), Rejected)
 
@@ -189,8 +220,38 @@ def test_new_local_user_ends_only_sessions_named_by_a_certificate_of_that_name(
     assert known.still_valid(by_password, Credential("password", "shop")) is None
 
 
-def test_certificate_name_with_an_unknown_string_type_is_malformed(shop: ClientFiles) -> None:
+@pytest.mark.parametrize("tag", [0x53, 0x03], ids=["unknown", "bits"])
+def test_certificate_name_with_an_unknown_string_type_is_malformed(shop: ClientFiles, tag: int) -> None:
     der = bytearray(shop.der)
-    der[der.index(bytes.fromhex("0603550403")) + 5] = 0x53  # the tag behind the OID of a common name
+    der[der.index(bytes.fromhex("0603550403")) + 5] = tag  # the tag behind the OID of a common name
     with pytest.raises(MalformedCertificate):
         read_certificate(bytes(der))
+
+
+@pytest.mark.parametrize(
+    ("good", "bad"),
+    [
+        pytest.param("0603551d25", "0603551d11", id="alternative names twice"),
+        pytest.param("8204" + b"shop".hex(), "a304" + "30020500", id="an X.400 address"),
+    ],
+)
+def test_certificate_with_unreadable_extensions_gives_no_login_but_can_be_revoked(
+    authority: ClientAuthority, good: str, bad: str
+) -> None:
+    files = authority.issue("shop", dns=["shop"])
+    der = files.der.replace(bytes.fromhex(good), bytes.fromhex(bad))
+    assert "unreadable" in reason(authentication(Local()).verify(der, NOW_MS))
+    assert read_credential(der).serial == files.serial
+
+
+def test_certificate_of_an_unknown_version_is_malformed(shop: ClientFiles) -> None:
+    with pytest.raises(MalformedCertificate):
+        read_certificate(shop.der.replace(bytes.fromhex("a003020102"), bytes.fromhex("a003020107")))
+
+
+def test_client_is_trusted_through_the_issuers_that_it_has_sent() -> None:
+    root = Authority()
+    chain, trust = Authority("issuer", root).issue().ders, ClientTrust([root.der])
+    known = authentication(Local())
+    assert known.peer(chain, lambda: trust, SystemClock().now_ms).problem() is None
+    assert known.peer(chain[:1], lambda: trust, SystemClock().now_ms).problem() is not None

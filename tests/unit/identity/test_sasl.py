@@ -14,13 +14,12 @@ from rivven.identity.authenticator import (
     Authenticator,
     Challenge,
     Credentials,
+    Deferred,
     Entropy,
     Rejected,
     Step,
 )
 from rivven.identity.sasl import (
-    TOKEN_BYTES_MAX,
-    TOKENS_MAX,
     SaslExchange,
     SaslSession,
     SaslState,
@@ -43,6 +42,8 @@ class Spoken:
                 return Challenge(b"go on")
             case [("alice" | "bob") as name]:
                 return Authenticated(Principal("User", name), b"welcome")
+            case ["alice", "as", kind, *realm]:
+                return Authenticated(Principal(kind, "alice", *realm), b"welcome")
             case [("alice" | "bob") as name, "until", end]:
                 return Authenticated(Principal("User", name), b"welcome", int(end))
         return Rejected(f"no such word {token!r}")
@@ -96,7 +97,8 @@ def test_sasl_exchange_fails_an_unknown_mechanism_and_lists_the_offered_ones() -
 
 
 def test_sasl_mechanism_of_another_listener_is_not_accepted() -> None:
-    assert exchange().handshake("HIDDEN", 0)[0] is ErrorCode.UNSUPPORTED_SASL_MECHANISM
+    for mechanism in ("HIDDEN", "one", "ON", ""):
+        assert exchange().handshake(mechanism, 0)[0] is ErrorCode.UNSUPPORTED_SASL_MECHANISM
 
 
 def test_refused_token_ends_the_sasl_exchange() -> None:
@@ -134,7 +136,7 @@ def test_second_handshake_during_a_login_ends_the_sasl_exchange() -> None:
 def test_sasl_exchange_with_too_many_steps_is_ended() -> None:
     sasl = exchange()
     sasl.handshake("ONE", 0)
-    for _ in range(TOKENS_MAX - 1):
+    for _ in range(15):
         assert isinstance(sasl.authenticate(b"more", 0), Challenge)
     assert isinstance(sasl.authenticate(b"more", 0), Rejected)
     assert sasl.state is SaslState.FAILED
@@ -143,9 +145,21 @@ def test_sasl_exchange_with_too_many_steps_is_ended() -> None:
 def test_oversized_sasl_token_never_reaches_the_mechanism() -> None:
     sasl = exchange()
     sasl.handshake("ONE", 0)
-    assert sasl.authenticate(b"x" * (TOKEN_BYTES_MAX + 1), 0) == Rejected(
+    assert sasl.authenticate(b"x" * 65_537, 0) == Rejected(
         "the SASL message is larger than any mechanism needs"
     )
+
+
+def test_sasl_token_may_have_64_kib() -> None:
+    assert logged_in(token=b"alice".ljust(65_536)).session.principal == ALICE
+
+
+def test_each_sasl_exchange_of_a_connection_may_have_16_steps() -> None:
+    sasl = logged_in(max_reauth_ms=60_000)
+    sasl.handshake("ONE", 2_000)
+    for _ in range(15):
+        assert isinstance(sasl.authenticate(b"more", 2_000), Challenge)
+    assert isinstance(sasl.authenticate(b"alice", 2_000), Authenticated)
 
 
 def test_sasl_exchange_expects_raw_tokens_after_handshake_v0() -> None:
@@ -190,11 +204,14 @@ class TestSessions:
         assert sasl.session == SaslSession(ALICE, "ONE", 1_000, 61_000)
         assert not sasl.expired(60_999)
         assert sasl.expired(61_000)
+        assert sasl.expired(61_001)
+        assert not exchange(60_000).expired(61_001)
 
     def test_sasl_session_ends_at_the_earlier_of_credential_expiry_and_reauth_limit(self) -> None:
         assert logged_in(60_000, b"alice until 5000").session == SaslSession(ALICE, "ONE", 1_000, 5_000)
         assert logged_in(60_000, b"alice until 99000").session == SaslSession(ALICE, "ONE", 1_000, 61_000)
         assert logged_in(0, b"alice until 5000").session == SaslSession(ALICE, "ONE", 1_000, 5_000)
+        assert logged_in(1, b"alice until 5000").session == SaslSession(ALICE, "ONE", 1_000, 1_001)
 
     def test_sasl_response_carries_the_effective_session_lifetime(self) -> None:
         sasl = exchange(60_000)
@@ -205,6 +222,7 @@ class TestSessions:
         sasl = exchange()
         sasl.handshake("ONE", 1_000)
         assert isinstance(sasl.authenticate(b"alice until 1000", 1_000), Rejected)
+        assert logged_in(token=b"alice until 1001").session.expires_at_ms == 1_001
 
     def test_session_lifetimes_are_shortened_by_up_to_a_tenth_to_spread_reauthentication(self) -> None:
         ends = set()
@@ -225,7 +243,10 @@ class TestSessions:
         assert sasl.renewing
         sasl.authenticate(b"alice", 2_001)
         assert not sasl.renewing
-        assert not exchange().renewing
+        first = exchange()
+        assert not first.renewing
+        first.handshake("ONE", 2_000)
+        assert not first.renewing
 
 
 class TestReauthentication:
@@ -234,6 +255,14 @@ class TestReauthentication:
         assert sasl.handshake("ONE", 50_000)[0] is ErrorCode.NONE
         assert sasl.authenticate(b"alice", 50_001) == Authenticated(ALICE, b"welcome", 110_001)
         assert sasl.session == SaslSession(ALICE, "ONE", 50_001, 110_001)
+
+    @pytest.mark.parametrize("end", [4_000, 6_000])
+    def test_renewed_session_ends_with_its_new_credential(self, end: int) -> None:
+        sasl = logged_in(token=b"alice until 5000")
+        sasl.handshake("ONE", 3_000)
+        assert sasl.expired(5_000), "a handshake alone prolongs nothing"
+        sasl.authenticate(b"alice until %d" % end, 3_000)
+        assert sasl.session == SaslSession(ALICE, "ONE", 3_000, end)
 
     def test_reauthentication_works_after_the_session_has_expired(self) -> None:
         sasl = logged_in(max_reauth_ms=60_000)
@@ -257,8 +286,20 @@ class TestReauthentication:
         assert sasl.handshake("ONE", 2_099)[0] is ErrorCode.ILLEGAL_SASL_STATE
         assert sasl.state is SaslState.AUTHENTICATED
         assert sasl.handshake("ONE", 2_100)[0] is ErrorCode.NONE
+        sasl.authenticate(b"alice", 2_100)
+        assert sasl.handshake("ONE", 3_099)[0] is ErrorCode.ILLEGAL_SASL_STATE
 
-    @pytest.mark.parametrize(("mechanism", "token"), [("ONE", b"bob"), ("TWO", b"alice"), ("ONE", b"nobody")])
+    @pytest.mark.parametrize(
+        ("mechanism", "token"),
+        [
+            ("ONE", b"bob"),
+            ("TWO", b"alice"),
+            ("ONE", b"nobody"),
+            ("ONE", b"alice as User acme"),
+            ("ONE", b"alice as Service"),
+            ("ONE", b"alice until 50000"),
+        ],
+    )
     def test_reauthentication_as_another_user_or_with_another_mechanism_fails(
         self, mechanism: str, token: bytes
     ) -> None:
@@ -295,6 +336,49 @@ def test_right_secret_is_refused_if_the_realm_does_not_admit_the_login() -> None
     sasl.handshake("ONE", 1_000)
     assert sasl.authenticate(b"alice", 1_000) == refusal
     assert not sasl.permits(ApiKey.METADATA)
+
+
+def test_each_sasl_login_is_checked_and_admitted_by_the_selected_realm() -> None:
+    asked, suspended = [], []
+
+    def admit(identity, host):
+        asked.append((identity.principal, host))
+        return Rejected("the tenant is suspended") if suspended else identity
+
+    def mechanism(context, credentials, entropy):
+        asked.append((context, credentials.realm))
+        return Spoken()
+
+    def logins(realm):
+        return SimpleNamespace(realm=realm, admit=admit)
+
+    sasl = SaslExchange(["ONE"], {"ONE": mechanism}, CONTEXT, NoUsers(), bytes, logins=logins)
+    assert (sasl.selected, sasl.realm) == ("", "")
+    sasl.selected = "acme"
+    sasl.handshake("ONE", 1_000)
+    assert isinstance(sasl.authenticate(b"alice until 5000", 1_000), Authenticated)
+    assert sasl.realm == "", "no attempt is open"
+    suspended.append("acme")
+    sasl.handshake("ONE", 2_000)
+    assert isinstance(sasl.authenticate(b"alice until 6000", 2_000), Rejected)
+    assert asked == [(CONTEXT, "acme"), (ALICE, "10.0.0.1")] * 2
+    assert sasl.realm == "acme", "its audit trail gets the failure"
+
+
+def test_deferred_check_decides_only_when_it_is_concluded() -> None:
+    asked, deferred = [], Deferred(lambda: None)
+
+    def step(token, now_ms):
+        asked.append((token, now_ms))
+        return deferred
+
+    sasl = SaslExchange(["ONE"], {"ONE": lambda *_: SimpleNamespace(step=step)}, CONTEXT, NoUsers(), bytes)
+    sasl.handshake("ONE", 7)
+    assert sasl.authenticate(b"secret", 1_000) is deferred
+    assert asked == [(b"secret", 1_000)]
+    assert not sasl.permits(ApiKey.METADATA)
+    sasl.conclude(Authenticated(ALICE), 1_500)
+    assert sasl.session == SaslSession(ALICE, "ONE", 1_500, None)
 
 
 def test_late_result_of_a_password_check_does_not_revive_a_failed_exchange() -> None:

@@ -128,7 +128,9 @@ def test_user_changed_during_a_scram_login_is_rejected(change: str) -> None:
     assert isinstance(challenge, Challenge)
     CHANGES[change](directory)
     final, _ = scram.client_final(SHA_256, PASSWORD, first, scram.parse_server_first(challenge.token, first))
-    assert isinstance(authenticator.step(final, 0), Rejected)
+    step = authenticator.step(final, 0)
+    assert isinstance(step, Rejected)
+    assert step.token == b""
 
 
 def test_second_user_cannot_finish_the_scram_exchange_of_the_first() -> None:
@@ -192,6 +194,13 @@ def test_scram_proof_can_be_tried_only_once() -> None:
     assert authenticator.step(b"c=biws,r=x,p=AAAA", 0) == Rejected(
         "the client sent a SASL message after the exchange had finished"
     )
+
+
+def test_scram_user_names_are_compared_exactly() -> None:
+    names = ("alice", "Alice", "alice" + "x" * 200, "alice" + "x" * 201)
+    directory = Directory(*((name, verifier(password=f"of {name}")) for name in names))
+    for name in names:
+        assert log_in(conversation(directory), name, f"of {name}").principal == Principal("User", name)
 
 
 def test_scram_server_nonces_differ_between_exchanges() -> None:

@@ -58,7 +58,7 @@ class Store:
             "label": "",
             "issued_at_ms": NOW,
             "expires_at_ms": NOW + 1000,
-            "max_expires_at_ms": NOW + 1000,
+            "max_expires_at_ms": NOW + 5000,
             "local_owner": True,
         }
         secret = stored(new.secret, key)

@@ -3,17 +3,18 @@
 from __future__ import annotations
 
 import os
+from dataclasses import replace
 
 import pytest
 
-from rivven.cluster.metadata.token_records import TokenOrigin
-from rivven.identity.authenticator import Authenticated, Credential, Rejected
+from rivven.cluster.metadata.token_records import OwnerGroups, TokenOrigin
+from rivven.identity.authenticator import TRANSFORM, Authenticated, Credential, Rejected
 from rivven.identity.tokens.token_authentication import TokenAuthentication, canonical_range, in_ranges
 from rivven.identity.tokens.token_format import NewToken, TokenHashKey, new_token
 from rivven.protocol.scram import ScramMechanism
 from rivven.rights.authorizer import Subject
-from rivven.types import Principal
-from tests.unit.identity.token_store import NOW, Store, User, stored
+from rivven.types import Consent, Principal
+from tests.unit.identity.token_store import KEY, NOW, Store, User, stored
 
 SHA_256 = ScramMechanism.SCRAM_SHA_256
 
@@ -33,6 +34,55 @@ def test_api_token_authenticates_as_its_owner(store: Store) -> None:
         scope=("topic:orders:produce",),
     )
     assert store.uses == [(new.token_id, NOW, "10.1.2.3")]
+    assert store.authentication.tenant == "", "failures go to the root's audit trail"
+
+
+def test_token_follows_its_owner_and_not_its_creator(store: Store) -> None:
+    store.users["admin"] = User(groups=("admins",))
+    new = store.make(creator=Principal("User", "admin"))
+    found = store.accepted(new.text)
+    assert (found.principal, found.groups) == (Principal("User", "alice"), ("staff",))
+    store.users["admin"].enabled = False
+    store.accepted(new.text)
+    store.users["admin"].enabled, store.users["alice"].enabled = True, False
+    assert store.refused(new.text).endswith("its owner was disabled")
+
+
+def test_token_of_another_type_of_principal_is_apart_from_the_user_of_that_name(store: Store) -> None:
+    store.users["alice"].enabled = False
+    service = Principal("Service", "alice")
+    new = store.make(owner=service, local_owner=False, owner_groups=OwnerGroups(("bots",), ("bots",), NOW))
+    found = store.accepted(new.text)
+    assert (found.principal, found.groups, found.owner_groups) == (service, (), (("bots",),))
+
+
+def test_token_logs_in_to_its_namespace_with_the_consent_given_there(store: Store) -> None:
+    consent, asked = Consent("west", "eu-west-1", ("orders",)), []
+    store.authentication.realm_of = lambda token: f"acme/{token.namespace}"
+    store.authentication.consents = lambda *question: asked.append(question)
+    new = store.make(namespace="prod", consent=consent)
+    found = store.accepted(new.text)
+    assert found.principal == Principal("User", "alice", "acme/prod")
+    assert found.credential == Credential("token", new.token_id, 1, consent=consent)
+    assert asked == [("prod", consent)]
+    store.change(new, origin=TokenOrigin("jwt"))
+    assert "made with a jwt" in store.refused(new.text), "a valid consent does not excuse the origin"
+
+
+@pytest.mark.parametrize(("kind", "transform"), [(TRANSFORM, "enrich"), ("jwt", "")])
+def test_only_a_token_made_for_a_transform_acts_as_its_runner(
+    store: Store, kind: str, transform: str
+) -> None:
+    store.authentication.origins[kind] = lambda _origin: None
+    new = store.make(origin=TokenOrigin(kind, "enrich"))
+    assert store.accepted(new.text).credential.transform == transform
+
+
+def test_token_may_be_used_from_each_of_its_ranges(store: Store) -> None:
+    new = store.make(allowed_cidrs=("10.0.0.0/8", "2001:db8::/32", "192.168.0.0/16"))
+    for host in ("10.1.2.3", "2001:db8::1", "192.168.0.1"):
+        store.accepted(new.text, host=host)
+    store.refused(new.text, host="11.0.0.1")
 
 
 def test_token_of_an_external_owner_gets_no_local_groups(store: Store) -> None:
@@ -101,6 +151,19 @@ def test_old_token_secret_stops_working_when_the_rotation_overlap_ends(store: St
     fresh = store.accepted(NewToken(new.token_id, later.secret).text)
     assert (fresh.credential.version, fresh.expires_at_ms) == (2, NOW + 1000)
     assert store.refused(new.text, now_ms=NOW + 500).startswith("wrong secret")
+    store.accepted(new.text, now_ms=NOW + 499)
+    store.change(new, previous_until_ms=NOW + 2000)
+    assert store.accepted(new.text, now_ms=NOW + 999).expires_at_ms == NOW + 1000
+
+
+def test_both_secrets_of_a_rotated_token_work_if_they_were_hashed_with_different_keys(store: Store) -> None:
+    new, later = store.make(), b"l" * 32
+    store.keys.replace(b"n" * 32 + b"k" * 32)
+    previous, secret = store.tokens[new.token_id].secret, stored(later, TokenHashKey(b"n" * 32))
+    store.change(new, secret=secret, version=5, previous=previous, previous_until_ms=NOW + 500)
+    assert store.accepted(new.text).credential.version == 4
+    assert store.accepted(NewToken(new.token_id, later).text).credential.version == 5
+    assert list(store.authentication.digests(later)) == [secret.digest, KEY.digest(later)]
 
 
 # -- SCRAM with tokenauth=true -------------------------------------------------------------------------------
@@ -112,6 +175,8 @@ def test_scram_offers_the_verifiers_of_a_valid_token_only(store: Store) -> None:
     assert verifiers == [store.tokens[new.token_id].secret.verifier(SHA_256)]
     assert store.authentication.scram_verifiers(new.token_id, SHA_256, NOW + 1000) == []
     assert store.authentication.scram_verifiers("no-such", SHA_256, NOW) == []
+    store.change(new, secret=replace(stored(new.secret), verifiers=tuple(verifiers)))
+    assert store.authentication.scram_verifiers(new.token_id, ScramMechanism.SCRAM_SHA_512, NOW) == []
 
 
 def test_unknown_token_id_looks_like_a_known_one_to_the_client(store: Store) -> None:
@@ -153,13 +218,18 @@ def test_token_session_ends_when_the_token_or_its_owner_is_no_longer_valid(store
     assert problem() is None
     assert problem(groups=("staff", "admins")) == "the API token's owner was taken out of a group"
     assert problem(now_ms=NOW + 1000) == "the API token is expired"
+    assert problem(now_ms=NOW + 999) is None
     store.users["alice"].enabled = False
     assert problem() == "the API token: its owner was disabled"
     store.users["alice"].enabled = True
     secret = store.tokens[new.token_id].secret
     store.change(new, secret=stored(b"n" * 32), version=2, previous=secret, previous_until_ms=NOW + 10)
-    assert problem() is None
+    assert problem(now_ms=NOW + 9) is None
     assert problem(now_ms=NOW + 10) == "the API token was rotated"
+    store.change(new, version=3)
+    assert problem() == "the API token was rotated", "the overlap of a second rotation is not the first's"
+    store.change(new, version=0)  # as after a restore of older metadata
+    assert problem() == "the API token was rotated"
     store.change(new, revoked_at_ms=NOW)
     assert problem() == "the API token is revoked"
     store.tokens.clear()
@@ -175,7 +245,7 @@ ORIGINS = [
 
 @pytest.mark.parametrize("origin", ORIGINS)
 def test_token_is_valid_only_while_the_identity_that_created_it_is(store: Store, origin: TokenOrigin) -> None:
-    new = store.make(owner=CAROL, creator=CAROL, local_owner=False, origin=origin)
+    new = store.make(owner=CAROL, creator=Principal("User", "idp-dave"), local_owner=False, origin=origin)
     asked: list[Credential] = []
     problem: list[str] = []
 
@@ -195,6 +265,7 @@ def test_token_is_valid_only_while_the_identity_that_created_it_is(store: Store,
         serial=origin.serial,
     )
     assert asked == [expected] * 2
+    assert asked[0].user == "idp-dave", "a revocation may name the user instead of the subject"
     problem.append("revoked: it")
     why = f"made with a {origin.kind}: revoked: it"
     assert store.refused(new.text) == f"API token {new.token_id} of {CAROL}: {why}"
@@ -228,6 +299,9 @@ def test_local_user_does_not_inherit_the_token_of_an_external_user_of_that_name(
 def test_api_token_revalidation_ignores_sessions_with_other_credentials(store: Store) -> None:
     password = Credential("password", "alice", 1)
     assert store.authentication.no_longer_valid(password, ("x",), NOW) is None
+    namesake = Credential("password", store.make().token_id)
+    subject = Subject(Principal("User", namesake.id), "10.1.2.3", owner_groups=(("x",),))
+    assert store.authentication.session_problem(subject, namesake, NOW) is None
 
 
 # -- addresses -----------------------------------------------------------------------------------------------
@@ -272,9 +346,56 @@ def test_token_session_ends_when_the_groups_that_limit_it_change(store: Store) -
     assert problem == "the groups of the API token's owner have changed"
 
 
+def test_token_session_goes_on_while_nothing_changes_until_the_token_expires(store: Store) -> None:
+    store.users["alice"].groups = ("ops", "staff")
+    found = store.accepted(store.make().text)
+    subject = Subject(found.principal, "10.1.2.3", groups=found.groups)
+    assert store.authentication.session_problem(subject, found.credential, NOW + 999) is None
+    assert "expired" in store.authentication.session_problem(subject, found.credential, NOW + 1000)
+
+
+def test_token_of_an_external_owner_is_limited_by_its_first_and_its_latest_groups(store: Store) -> None:
+    new = store.make(owner=CAROL, local_owner=False, owner_groups=OwnerGroups(("a", "b"), ("c",), NOW))
+    found = store.accepted(new.text)
+    assert (found.groups, found.owner_groups) == ((), (("a", "b"), ("c",)))
+    subject = Subject(CAROL, "10.1.2.3", owner_groups=found.owner_groups)
+    assert store.authentication.session_problem(subject, found.credential, NOW) is None
+    store.change(new, owner_groups=OwnerGroups(("a", "b"), ("d",), NOW))
+    assert store.authentication.session_problem(subject, found.credential, NOW) is not None
+
+
+def test_token_older_than_its_local_owner_is_limited_by_all_its_groups_and_gains_none(store: Store) -> None:
+    new = store.make(owner=CAROL, local_owner=False)
+    store.users[CAROL.name] = User(groups=())
+    assert store.accepted(new.text).owner_groups == ()
+    store.users[CAROL.name] = User(groups=("temps", "interns"))
+    found = store.accepted(new.text)
+    assert (found.groups, found.owner_groups) == ((), (("interns", "temps"),))
+    store.change(new, owner_groups=OwnerGroups(("a",), ("a",), NOW))
+    assert store.authentication.owner_groups(store.tokens[new.token_id]) == (("interns", "temps"), ("a",))
+
+
+@pytest.mark.parametrize(
+    "owned", [{}, {"owner": CAROL, "local_owner": False, "owner_groups": OwnerGroups(("a",), ("b",), NOW)}]
+)
+def test_subject_for_a_token_has_the_rights_of_a_login_with_it(store: Store, owned: dict) -> None:
+    new = store.make(scope=("topic:orders:produce",), **owned)
+    found = store.accepted(new.text)
+    owner = Subject(found.principal, "10.1.2.3", groups=("admins",))
+    assert store.authentication.subject_for_token(store.tokens[new.token_id], owner) == Subject(
+        found.principal,
+        "10.1.2.3",
+        groups=found.groups,
+        owner_groups=found.owner_groups,
+        scope=found.scope,
+        token_id=new.token_id,
+    )
+
+
 def test_suspended_token_is_refused(store: Store) -> None:
-    new = store.make()
-    store.authentication.suspended = {new.token_id}
+    earlier, new, other = store.make(), store.make(), store.make()
+    store.authentication.suspended = (earlier.token_id, new.token_id)
+    store.accepted(other.text)
     assert store.refused(new.text).endswith("its owner has left")
 
 
