@@ -10,10 +10,11 @@ from rivven.rights.rbac import RbacAuthorizer
 from rivven.rights.roles import RoleDirectory
 from rivven.types import Permission
 from tests.unit.rights.cedar.policy_world import authorizer, user
+from tests.unit.rights.engines import Silent
 from tests.unit.rights.role_sources import Store
 from tests.unit.rights.world import PRODUCE, TOPIC, WRITE, rule
 
-ANN = user("ann", "staff")
+ANN = user("ann", "office", "staff")
 FORBIDS = """
 @id("role") forbid (principal in Role::"temps", action, resource);
 @id("group") forbid (principal in Group::"temps", action, resource);
@@ -40,7 +41,7 @@ def chain(request, roles, tmp_path):
     else:
         denying = AclAuthorizer(lambda: (1, denials), roles)
         denying.steady = request.param == "acl"
-    engines = {"rbac": RbacAuthorizer(roles), "denying": denying}
+    engines = {"rbac": RbacAuthorizer(roles), "first": Silent(), "denying": denying}
     return AuthorizerChain(engines, suspended_roles_of=roles.suspended_roles_of, stamp=lambda: roles.version)
 
 
@@ -63,6 +64,19 @@ def test_suspended_role_keeps_its_denials(chain, store, roles, member):
     assert not is_allowed(chain, ANN)
 
 
+def test_suspended_role_without_denials_takes_no_other_right(chain, store, roles):
+    store.bind("consumer", "User:ann")
+    roles.suspend(frozenset({("consumer", "User:ann")}))
+    assert is_allowed(chain, ANN)
+
+
+def test_suspended_role_of_the_owners_group_keeps_its_denials(chain, store, roles):
+    store.bind("temps", "Group:agency")
+    roles.suspend(frozenset({("temps", "Group:agency")}))
+    assert is_allowed(chain, replace(ANN, owner_groups=(("staff",),)))
+    assert not is_allowed(chain, replace(ANN, owner_groups=(("staff",), ("agency",))))
+
+
 def test_suspended_role_loses_its_grants(chain, roles):
     assert is_allowed(chain, ANN)
     roles.suspend(frozenset({("producer", "User:ann")}))
@@ -73,6 +87,7 @@ def test_suspended_role_loses_its_grants(chain, roles):
 def test_each_set_of_the_owners_groups_can_deny(chain, groups):
     assert is_allowed(chain, ANN)
     assert not is_allowed(chain, replace(ANN, owner_groups=groups))
+    assert not is_allowed(chain, replace(ANN, groups=(), owner_groups=groups))
 
 
 def test_grant_to_a_group_needs_both_the_token_and_its_owner_in_it(chain, store):

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import sys
 from dataclasses import replace
+from itertools import permutations
 
 import pytest
 
@@ -91,6 +92,14 @@ def test_producer_role_passes_the_check_for_write_on_any_topic() -> None:
     assert not engine.authorize_any(subject("eve"), WRITE, TOPIC).allowed
 
 
+def test_user_has_the_rights_of_each_of_its_roles() -> None:
+    engine = RbacAuthorizer(directory_of(users={"ann": ("producer", "consumer")}))
+    actions = [Action(operation, TOPIC, "t") for operation in (READ, Operation.DELETE, WRITE)]
+    assert [decision.allowed for decision in engine.authorize(subject(), actions)] == [True, False, True]
+    assert engine.authorize_any(subject(), READ, GROUP).allowed
+    assert not engine.authorize_any(subject(), WRITE, GROUP).allowed
+
+
 def test_rbac_decision_reason_names_the_role_and_its_line() -> None:
     text = b"roles:\n  shipping:\n    permissions:\n      - {resource: topic:orders-*, actions: [consume]}\n"
     directory = directory_of(users={"ann": ("shipping", "consumer")})
@@ -116,6 +125,7 @@ def test_roles_can_be_granted_by_roles_file_metadata_or_users_file() -> None:
     for name, groups in (("filed", ()), ("bound", ()), ("dynamic", ()), ("x", ("g1",)), ("x", ("a", "g2"))):
         assert may(engine, subject(name, groups), WRITE, TOPIC, "t"), name
     assert not may(engine, subject("x", ("g3",)), WRITE, TOPIC, "t")
+    assert not may(engine, subject("x"), WRITE, TOPIC, "t")
     assert [(binding.role, binding.member, binding.source) for binding in directory.bindings()] == [
         ("producer", "User:bound", "file"),
         ("producer", "Group:g1", "file"),
@@ -129,22 +139,27 @@ def test_role_changes_take_effect_at_once() -> None:
     store, users = Store(), UserFile({})
     directory = RoleDirectory(lambda: store, users)
     engine = RbacAuthorizer(directory)
-    question = (subject(), WRITE, TOPIC, "t")
-    assert not may(engine, *question)
+
+    def may_write() -> bool:
+        """Asks twice, so that the next change meets a cached decision."""
+        [answer] = {may(engine, subject(), WRITE, TOPIC, "t") for _ in range(2)}
+        return answer
+
+    assert not may_write()
     users.give("ann", "producer")
-    assert may(engine, *question)
+    assert may_write()
     users.give("ann")
-    assert not may(engine, *question)
+    assert not may_write()
     store.bind("custom", "User:ann")
-    assert not may(engine, *question)
+    assert not may_write()
     store.put("custom", Permit("topic:t", ("produce",)))
-    assert may(engine, *question)
+    assert may_write()
     store.put("custom", Permit("topic:u", ("produce",)))
-    assert not may(engine, *question)
+    assert not may_write()
     directory.replace_file(parse_roles(b"bindings: {admin: {users: [ann]}}", "r"))
-    assert may(engine, *question)
+    assert may_write()
     directory.replace_file(parse_roles(b"", "r"))
-    assert not may(engine, *question)
+    assert not may_write()
 
 
 def test_rbac_cache_is_invalidated_by_rebuilt_metadata_with_the_same_version_number() -> None:
@@ -233,6 +248,8 @@ def test_rbac_check_does_not_get_slower_with_other_users_roles() -> None:
         ["role:a b"],
         [":produce"],
         [""],
+        ["topic:orders:eat", "role:producer"],
+        ["role:producer", "topic:orders:eat"],
         ["topic:x:"],
         ["group:g:produce"],
         [f"topic:t{i}:produce" for i in range(101)],
@@ -246,6 +263,7 @@ def test_meaningless_token_scopes_are_refused(entries: list[str]) -> None:
 def test_token_scopes_are_kept_as_written_without_duplicates() -> None:
     entries = ("topic:orders-*:produce,describe", "role:producer", "cluster:describe", "*:list")
     assert parse_scope([*entries, entries[0]]) == entries
+    assert len(parse_scope(f"topic:t{i}:produce" for i in range(100))) == 100
 
 
 def test_token_scope_narrows_what_a_user_may_do() -> None:
@@ -281,6 +299,42 @@ def test_token_scope_passes_an_any_resource_check_only_if_it_grants_the_operatio
     assert not ceiling.permits_any(("topic:orders-*:consume",), WRITE, TOPIC).allowed
     assert not ceiling.permits_any((), WRITE, TOPIC).allowed
     assert not ceiling.permits_any(("nonsense",), WRITE, TOPIC).allowed
+
+
+def test_token_scope_lets_through_what_any_of_its_entries_does() -> None:
+    ceiling = ScopeCeiling(directory_of())
+    entries = {
+        "role:producer": Action(WRITE, TOPIC, "t"),
+        "role:consumer": Action(READ, GROUP, "g"),
+        "topic:t:delete": Action(Operation.DELETE, TOPIC, "t"),
+        "cluster:describe,alter": Action(Operation.ALTER, CLUSTER, CLUSTER_NAME),
+    }
+    # One ceiling answers for all of them, and some begin alike.
+    for scope in (*permutations(entries, 1), *permutations(entries, 2), tuple(entries)):
+        for entry, action in entries.items():
+            assert ceiling.permits(scope, action).allowed is (entry in scope), scope
+            assert ceiling.permits_any(scope, *action[:2]).allowed is (entry in scope), scope
+
+
+def test_token_scope_with_one_invalid_entry_allows_nothing() -> None:
+    ceiling, scope = ScopeCeiling(directory_of()), ("topic:t:produce", "nonsense")
+    for decision in (
+        ceiling.permits(scope, Action(WRITE, TOPIC, "t")),
+        ceiling.permits_any(scope, WRITE, TOPIC),
+    ):
+        assert (decision.verdict, decision.engine, decision.rule) == (Verdict.DENY, "scope", "scope")
+
+
+def test_check_for_any_resource_outside_the_token_scope_is_denied_by_the_scope() -> None:
+    decision = ScopeCeiling(directory_of()).permits_any(("role:consumer",), WRITE, TOPIC)
+    assert (decision.verdict, decision.engine) == (Verdict.DENY, "scope")
+
+
+@pytest.mark.parametrize("in_namespace", [False, True])
+def test_token_scope_for_every_namespace_counts_only_inside_one(in_namespace: bool) -> None:
+    tenant = Store()
+    ceiling = ScopeCeiling(RoleDirectory(above=(lambda: tenant) if in_namespace else None))
+    assert ceiling.permits(("namespace:*:produce",), Action(WRITE, TOPIC, "t")).allowed is in_namespace
 
 
 def test_token_scope_follows_changes_of_the_roles_that_it_names() -> None:
