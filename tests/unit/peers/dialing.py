@@ -69,8 +69,8 @@ async def dial(nodes: Nodes, node: Node, context: ssl.SSLContext) -> End:
     return End(nodes, *await asyncio.open_connection(*parse_address(node.links.address), ssl=context))
 
 
-async def logged_in(nodes: Nodes, node: Node, **changes: object) -> End:
-    own = credentials(1)
+async def logged_in(nodes: Nodes, node: Node, own: PeerCredentials | None = None, **changes: object) -> End:
+    own = own or credentials(1)
     end = await dial(nodes, node, own.client.context)
     end.send(await end.prove(node, own, b"client", **changes))
     assert await end.body()

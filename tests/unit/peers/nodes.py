@@ -18,9 +18,11 @@ from rivven.config.value_types import parse_address
 from rivven.core.agreed_clock import AgreedClock
 from rivven.core.private_files import write_private
 from rivven.core.tasks import Tasks
+from rivven.peers.certificates import node_name
 from rivven.peers.network import PeerNetwork
 from rivven.peers.secret import new_secret
 from rivven.tls import pki
+from tests.shipped import authority
 from tests.shipped.tls_engines import engine_of_this_run
 from tests.unit.waiting import until
 
@@ -53,6 +55,20 @@ class Authority:
         for setting, content in files.items():
             write_private(directory / f"{name}.{setting}", content)
         return {setting: str(directory / f"{name}.{setting}") for setting in files}
+
+
+def files_of(
+    directory: Path,
+    node_id: int,
+    roots: list[authority.Authority],
+    issuer: authority.Authority | None = None,
+    **dates: float,
+) -> dict[str, str]:
+    """Writes the files of a section `tls`, and returns it. The first root is the default issuer."""
+    name = node_name(node_id)
+    certificate, key = (issuer or roots[0]).issue(name, dns=[name], **dates).write(directory, name)
+    (directory / f"{name}.ca").write_bytes(b"".join(root.pem for root in roots))
+    return {"cert_path": str(certificate), "key_path": str(key), "ca_path": str(directory / f"{name}.ca")}
 
 
 class Node(SystemClock):

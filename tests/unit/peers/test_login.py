@@ -7,6 +7,7 @@ import ssl
 from pathlib import Path
 
 import pytest
+from msgspec import structs
 
 from rivven.cluster.peer_interfaces import Call, Incompatible, Unreachable
 from rivven.config.value_types import parse_address
@@ -22,9 +23,11 @@ from rivven.peers.framed_socket import (
     REQUEST,
 )
 from rivven.peers.listener import NON_MEMBERS_PER_ADDRESS_MAX
+from rivven.peers.login import Transcript
 from rivven.peers.refused_logins import PERIOD_S, REPORTS_MAX, Refusals
+from tests.shipped import authority as authorities
 from tests.unit.peers.dialing import End, credentials, dial, logged_in
-from tests.unit.peers.nodes import PATIENCE_S, A, Authority, B, Nodes
+from tests.unit.peers.nodes import PATIENCE_S, A, Authority, B, Nodes, files_of
 from tests.unit.waiting import until
 
 REFUSED = [(LOGIN, b"")]
@@ -39,6 +42,14 @@ async def pose_as(nodes: Nodes, own: PeerCredentials) -> asyncio.Future[End]:
     nodes.callback(server.close)
     nodes.addresses[own.node_id] = f"127.0.0.1:{server.sockets[0].getsockname()[1]}"
     return accepted
+
+
+async def is_served(end: End) -> bool:
+    end.send(b"ping", REQUEST, Call.SUBMIT)
+    try:
+        return await end.frame() == (ANSWER, b"ping")
+    except (asyncio.IncompleteReadError, OSError):
+        return False
 
 
 @pytest.mark.parametrize("own_authority", [False, True])
@@ -70,12 +81,82 @@ async def test_peer_of_another_cluster_is_refused_but_a_node_that_wants_to_join_
     peer, answer = await one.links.handshake(two.links.address, [b"may I"], PATIENCE_S)
     assert (peer.node_id, peer.cluster_id, peer.fingerprint) == (2, "ours", two.links.fingerprint)
     assert answer == b"may I"
+    assert (peer.hello, peer.host) == (b"I am 2", "127.0.0.1")
 
 
 async def test_peer_call_fails_when_another_node_answers_at_the_address(nodes: Nodes) -> None:
     one, nodes.addresses[2] = nodes.start(1), nodes.start(3).links.address
     with pytest.raises(Unreachable, match="another node answers at this address: node-3"):
         await one.ask(2)
+
+
+async def test_node_shows_no_proof_to_a_server_whose_certificate_is_for_another_node(nodes: Nodes) -> None:
+    one, accepted = nodes.start(1), await pose_as(nodes, credentials(3))
+    nodes.addresses[2] = nodes.addresses[3]
+    call = asyncio.create_task(one.ask(2))
+    other = await accepted
+    other.send(bytes(32))
+    other.send(b"")
+    assert await other.rest() == []
+    with pytest.raises(Unreachable, match="another node"):
+        await call
+
+
+@pytest.mark.parametrize(
+    ("changes", "words"),
+    [
+        ({"cluster_id": "theirs"}, "another cluster"),
+        ({"now_ms": 0}, "clock"),
+        ({"versions": (2, 2)}, "versions"),
+    ],
+)
+async def test_node_refuses_an_incompatible_server_that_has_no_objection(
+    nodes: Nodes, changes: dict, words: str
+) -> None:
+    one, own = nodes.start(1), credentials(2)
+    accepted = await pose_as(nodes, own)
+    call = asyncio.create_task(one.ask(2))
+    end = await accepted
+    end.send(bytes(32))
+    transcript = Transcript(end.certificate, own.certificate, bytes(32))
+    theirs, _ = transcript.check(b"client", await end.body(), own)
+    hello = structs.replace(theirs, node_id=2, public_key=own.public_key, other_times=(), **changes)
+    end.send(transcript.prove(b"server", hello, own))
+    end.writer.close()
+    with pytest.raises(Incompatible, match=words):
+        await call
+
+
+async def test_clocks_of_two_nodes_may_differ_by_five_minutes_in_either_direction(
+    nodes: Nodes, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    two, own = nodes.start(2), credentials(1)
+    now_ms = two.now_ms()
+    monkeypatch.setattr(two.clock, "now_ms", lambda: now_ms)
+    monkeypatch.setattr(two.clock, "alternative_times_ms", tuple)
+    for stated, served in (
+        ({"now_ms": now_ms + 300_000}, True),
+        ({"now_ms": now_ms - 300_000}, True),
+        ({"now_ms": now_ms + 300_001}, False),
+        ({"now_ms": now_ms - 300_001}, False),
+        ({"now_ms": 0, "other_times": (0, now_ms)}, True),
+        ({"now_ms": 0, "other_times": (0, 0, now_ms)}, False),
+    ):
+        assert await is_served(await logged_in(nodes, two, own, **stated)) is served, stated
+
+
+async def test_wrong_clock_is_noted_only_for_a_member_of_this_cluster(nodes: Nodes) -> None:
+    two, own = nodes.start(2), credentials(1)
+    hour_ms, now_ms = 3_600_000, two.now_ms()
+    wrong = {"now_ms": now_ms + 3 * hour_ms, "other_times": (now_ms + hour_ms, now_ms + 2 * hour_ms)}
+    await logged_in(nodes, two, own)
+    await logged_in(nodes, two, own, cluster_id="theirs", **wrong)
+    two.refused[1] = "it is no member"
+    await logged_in(nodes, two, own, **wrong)
+    assert two.clock.offset_ms(1) is None
+    two.refused.clear()
+    await logged_in(nodes, two, own, **wrong)
+    assert round(two.clock.offset_ms(1) / hour_ms) == 1, "its machine's own clock"
 
 
 async def test_peer_login_reports_a_wrong_clock(nodes: Nodes) -> None:
@@ -116,9 +197,20 @@ async def test_peers_without_a_common_protocol_version_are_refused(nodes: Nodes)
     newer = await logged_in(nodes, two, versions=(1, 9))
     newer.send(b"ping", REQUEST, Call.SUBMIT)
     assert await newer.frame() == (ANSWER, b"ping")
-    too_new = await logged_in(nodes, two, versions=(8, 9))
+    too_new = await logged_in(nodes, two, versions=(2, 9))
     assert await too_new.rest() == []
-    await two.reports("node 1 speaks protocol versions 8 to 9")
+    await two.reports("node 1 speaks protocol versions 2 to 9")
+    assert not await is_served(await logged_in(nodes, two, versions=(0, 0)))
+
+
+@pytest.mark.parametrize(
+    ("theirs", "served"), [((1, 1), False), ((1, 2), True), ((3, 4), True), ((4, 5), True), ((5, 5), False)]
+)
+async def test_peers_need_one_protocol_version_in_common(
+    nodes: Nodes, monkeypatch: pytest.MonkeyPatch, theirs: tuple[int, int], served: bool
+) -> None:
+    monkeypatch.setattr("rivven.peers.login.VERSIONS", (2, 4))
+    assert await is_served(await logged_in(nodes, nodes.start(2), versions=theirs)) is served
 
 
 @pytest.mark.parametrize("judge", [1, 2])
@@ -293,3 +385,23 @@ async def test_peer_call_fails_when_another_node_with_the_same_certificate_answe
     with pytest.raises(Unreachable, match="another node answers at this address: node-3"):
         await one.ask(2)
     assert not three.callers
+    nodes.addresses[2] = one.links.address
+    with pytest.raises(Unreachable, match="another node answers at this address: node-1"):
+        await three.ask(2)
+
+
+@pytest.mark.parametrize("expired", [1, 2])
+async def test_expired_node_certificate_is_refused_as_something_that_a_renewal_mends(
+    nodes: Nodes, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, expired: int
+) -> None:
+    root = authorities.Authority(begin=-9 * authorities.DAY_S)
+    monkeypatch.setattr("rivven.peers.certificates.own_problem", lambda *_: None)
+    monkeypatch.setattr("rivven.peers.certificates.trust_problem", lambda *_: None)
+    past = {"begin": -5 * authorities.DAY_S, "seconds": -authorities.DAY_S}
+    one, two = (
+        nodes.start(n, A, files_of(tmp_path, n, [root], **(past if n == expired else {}))) for n in (1, 2)
+    )
+    with pytest.raises(Unreachable, match="this node's" if expired == 1 else "the peer's") as caught:
+        await one.ask(2)
+    assert not isinstance(caught.value, Incompatible)
+    assert not two.callers
