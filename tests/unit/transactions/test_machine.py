@@ -1,12 +1,17 @@
 """What a running broker reaches only slowly: the bounds, the last epoch, and the stored bytes."""
 
+from itertools import count
+
 import pytest
 
 from rivven.errors import ErrorCode as E
 from rivven.machine.state_machine import JournalRecord, Wake
+from rivven.shards.memory_pools import room_on_node
 from rivven.shards.transactional_records import ProducerEpoch
 from rivven.transactions import stored_records
 from rivven.transactions.machine import (
+    ID_BYTES,
+    PARTITION_BYTES,
     PARTITIONS_MAX,
     REPLACEABLE_MS,
     TransactionMachine,
@@ -16,6 +21,7 @@ from rivven.transactions.machine import (
 from rivven.transactions.state import (
     FINAL_EPOCH,
     AddPartitions,
+    DeleteId,
     EndTransaction,
     InitProducer,
     MarkersWritten,
@@ -24,7 +30,7 @@ from rivven.transactions.state import (
 )
 from tests.unit.moments import at
 
-LAST = ProducerEpoch(1, FINAL_EPOCH - 1)
+FIRST, LAST = ProducerEpoch(1, 0), ProducerEpoch(1, FINAL_EPOCH - 1)
 ONGOING = StoredTransaction("x", LAST, 10, 0, State.ONGOING, frozenset({("t", 0)}), 0)
 
 
@@ -74,8 +80,8 @@ def test_limit_of_partitions_in_open_transactions_has_room_again_after_one_ends(
     assert ask(machine, begin) == frozenset()
 
 
-def node(**bounds):
-    machines, settings = [], TransactionSettings(10, 10 * REPLACEABLE_MS, **bounds)
+def node(timeout_max_ms=10, **bounds):
+    machines, settings = [], TransactionSettings(timeout_max_ms, 10 * REPLACEABLE_MS, **bounds)
     machines += [TransactionMachine(settings, lambda: machines) for _ in range(2)]
     return machines
 
@@ -112,6 +118,55 @@ def test_user_at_the_transactional_id_limit_can_replace_its_oldest_id_after_an_h
     assert before & set(machine.by_id) == {"other's", "nobody's", "new", "f0000", "f0001"}
 
 
+def share_of(size):
+    """The smallest bound of which the only user may take this many bytes."""
+    return next(bound for bound in count(size) if room_on_node((), "ann", bound) == size)
+
+
+@pytest.mark.parametrize("lacking", [0, 1])
+def test_share_of_a_user_counts_ids_and_partitions_with_their_names_in_all_shards_of_a_node(lacking):
+    names, partitions = ("first", "second", "third"), frozenset({("t", 0), ("t", 1), ("other", 0)})
+    machines = node(ids_bytes_max=share_of(sum(ID_BYTES + 2 * len(name) for name in names) - lacking))
+    answers = [init(machines[number % 2], name, "ann") for number, name in enumerate(names)]
+    assert answers == [FIRST, FIRST, E.POLICY_VIOLATION if lacking else FIRST]
+    assert init(machines[1], "one more", "ann") == E.POLICY_VIOLATION
+    machines = node(open_bytes_max=share_of(2 * (3 * PARTITION_BYTES + len("t" + "other")) - lacking))
+    answers = [ask(each, AddPartitions("x", init(each, "x", "ann"), partitions)) for each in machines]
+    assert answers == [frozenset(), E.POLICY_VIOLATION if lacking else frozenset()]
+
+
+def test_transactional_id_is_charged_to_the_user_that_initialised_it_last_until_it_is_deleted():
+    machine, size = node()[0], ID_BYTES + 2 * len("x")
+    for user in ("ann", "ann", "bob", "bob"):
+        init(machine, "x", user)
+        assert (machine.id_bytes.held(user), machine.id_bytes.used) == (size, size)
+    ask(machine, DeleteId("x"))
+    assert machine.id_bytes.used == 0
+
+
+@pytest.mark.parametrize("timeout_max_ms", [10, 2 * REPLACEABLE_MS])
+def test_new_id_replaces_as_many_idle_ids_as_it_needs_once_no_transaction_could_have_lasted_that_long(
+    timeout_max_ms,
+):
+    machine = node(timeout_max_ms, ids_bytes_max=share_of(6 * (ID_BYTES + 2)))[0]
+    for name in "abcdef":
+        init(machine, name, "ann")
+        if name in "ab":
+            ask(machine, AddPartitions(name, FIRST, ONGOING.partitions))
+    unused_ms = max(timeout_max_ms, REPLACEABLE_MS)
+    assert init(machine, "g", "ann", unused_ms - 1) == E.POLICY_VIOLATION
+    assert init(machine, "g", "ann", unused_ms) == FIRST and set(machine.by_id) == set("abdefg")
+    assert init(machine, "hh", "ann", unused_ms + 1) == FIRST and set(machine.by_id) == {*"abfg", "hh"}
+
+
+@pytest.mark.parametrize("user", ["ann", ""])
+def test_new_id_that_lacks_one_byte_replaces_another_but_never_one_without_a_user(user):
+    machine = node(ids_bytes_max=share_of(2 * (ID_BYTES + 2) - 1))[0]
+    init(machine, "a", user)
+    assert init(machine, "b", user, REPLACEABLE_MS) == (FIRST if user else E.POLICY_VIOLATION)
+    assert set(machine.by_id) == {"b" if user else "a"}
+
+
 def test_transaction_in_the_last_producer_epoch_ends_and_hands_over_to_a_new_producer_id(machine):
     assert ask(machine, EndTransaction("x", LAST, True, 2, fresh_id=9)) == ProducerEpoch(9, 0)
     assert machine.open["x"].marker(0).producer == ProducerEpoch(1, FINAL_EPOCH)
@@ -124,7 +179,9 @@ def test_transaction_in_the_last_producer_epoch_ends_and_hands_over_to_a_new_pro
 
 @pytest.mark.parametrize("going_on", [EndTransaction("x", LAST, False, 2, 9), InitProducer("x", 1, LAST, 9)])
 def test_transaction_timeout_in_the_last_producer_epoch_fences_and_gives_a_new_producer_id(machine, going_on):
+    ask(machine, Wake(), 0)  # The timeout of a loaded transaction begins here.
     ask(machine, Wake(), 10)
+    assert machine.open["x"].state is State.PREPARE_ABORT
     ask(machine, MarkersWritten(machine.open["x"]))
     assert (
         ask(machine, AddPartitions("x", ProducerEpoch(1, FINAL_EPOCH), ONGOING.partitions))
