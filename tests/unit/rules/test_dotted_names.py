@@ -78,6 +78,11 @@ def test_own_rule_of_a_dotted_name_shows_nothing_that_a_further_rule_masks():
         assert seen(value, own, further) == {"card.main": {"pan": "****"}}
 
 
+def test_rule_of_the_path_gives_its_pattern_where_the_own_rule_has_an_exception():
+    masked = seen({"card.main": {"pan": PAN}}, MaskField(except_=("pan",)), with_pattern("card", "{last4}"))
+    assert masked == {"card.main": {"pan": "1111"}}
+
+
 def test_further_rule_that_masks_a_field_by_itself_counts_as_for_any_field():
     own = with_pattern("card.main", "{token}")
     for further in (
