@@ -1,14 +1,18 @@
 """Tables that are unfit or new, beside others that go on, on a real PostgreSQL and a real broker."""
 
+import time
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import ExitStack, closing, contextmanager
+from contextlib import ExitStack, closing, contextmanager, suppress
 from types import SimpleNamespace
 
 import pytest
+from psycopg2.errors import LockNotAvailable
 
 from rivven_client.admin.topics import alter_topic, create_topic
+from rivven_connect.config import section
 from rivven_connect.postgres import capture, stopped_tables, tables, unfollowed_changes
 from rivven_connect.postgres.database import Database
+from rivven_connect.postgres.settings import PostgresSettings
 from tests.connect.changes import brief
 from tests.connect.postgres import PASSWORD, Postgres
 from tests.connect.shop import Shop, line_of
@@ -430,6 +434,79 @@ def test_locked_table_leaves_the_publication_later_and_holds_up_no_other(shop):
             assert published(shop) == {"orders", "notes"}
             vacuum.close()
             wait(shop, lambda: published(shop) == {"orders"})
+
+
+@pytest.fixture(scope="module")
+def vacuuming_postgres():
+    settings = {"autovacuum_naptime": 1, "autovacuum_max_workers": 10, "deadlock_timeout": "500ms"}
+    with Postgres(autovacuum="on", **settings) as server:
+        yield server
+
+
+@pytest.fixture
+def vacuumed_shop(vacuuming_postgres, broker):
+    """Its tables belong to the user `shop.name`, who is no superuser."""
+    shop = Shop(vacuuming_postgres, broker)
+    shop.sql(f"create user {shop.name} replication password %s", PASSWORD)
+    shop.sql(f"{NOTES}; grant create on database {shop.name} to {shop.name}")
+    shop.sql(f"alter table orders owner to {shop.name}; alter table notes owner to {shop.name}")
+    yield shop
+    shop.sql("drop table notes")  # This ends its autovacuum.
+
+
+def begin_endless_autovacuum(shop):
+    """The function of a new index sleeps when autovacuum calls it."""
+    shop.sql(
+        "create function endless(n int) returns int immutable language plpgsql as 'begin "
+        "perform pg_sleep(600) from pg_stat_activity where pid = pg_backend_pid() and usesysid is null; "
+        "return n; end'; create index on notes (endless(id));"
+        "alter table notes set (autovacuum_analyze_threshold = 0)"
+    )
+    sleeping = "select 1 from pg_stat_activity where wait_event = 'PgSleep' and datname = current_database()"
+    until(lambda: shop.sql(sleeping))
+
+
+@pytest.mark.parametrize("publication", [{}, {"publication": "named"}])
+def test_table_is_published_during_its_autovacuum(vacuumed_shop, publication):
+    shop = vacuumed_shop
+    begin_endless_autovacuum(shop)
+    with shop.streaming("*", user=shop.name, **publication):
+        shop.agrees("notes")
+
+
+def test_table_that_has_lost_its_key_is_withdrawn_during_its_autovacuum(vacuumed_shop):
+    shop = vacuumed_shop
+    shop.stream("*", user=shop.name)
+    shop.sql("alter table notes drop constraint notes_pkey")
+    begin_endless_autovacuum(shop)
+    with shop.streaming("*", user=shop.name):
+        wait(shop, lambda: published(shop) == {"orders"})
+        shop.sql("update notes set note = 'c'")
+
+
+@pytest.mark.parametrize("build_s", [0, 0.3], ids=["the source finds the deadlock", "the source times out"])
+def test_index_build_that_gets_the_lock_after_an_autovacuum_does_not_fail(vacuumed_shop, build_s):
+    shop = vacuumed_shop
+    shop.sql(
+        "create publication late; create function slow(n int) returns int immutable language plpgsql "
+        f"as 'begin perform pg_sleep({build_s}); return n; end'"
+    )
+    begin_endless_autovacuum(shop)
+    settings = section(shop.postgres.source_config(shop.name, ["notes"]), PostgresSettings)
+    with closing(Database(settings)) as database, ThreadPoolExecutor(1) as pool:
+        table, ask, builds = database.table("public.notes"), database.ask, []
+
+        def ask_after_index_build(statement, *parameters):
+            if "alter publication" in statement and not builds:
+                builds.append(pool.submit(shop.sql, "create index concurrently on notes (slow(id))"))
+                until(lambda: builds[0].done() or shop.sql("select 1 from pg_locks where not granted"))
+                time.sleep(0.25)  # Half of `deadlock_timeout`: the build begins while the source waits.
+            return ask(statement, *parameters)
+
+        database.ask = ask_after_index_build
+        with suppress(LockNotAvailable):
+            database.publish_table("late", table, is_listed=False)
+        builds[0].result()
 
 
 @pytest.mark.parametrize("content", ["tables in schema public", "table orders where (id > 5), notes"])

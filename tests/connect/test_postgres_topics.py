@@ -513,6 +513,7 @@ def store_large_note(shop):
 
 
 def advised_statement(line):
+    assert "masks" in line and "`before`" in line
     return re.search(r"ALTER TABLE \S+ REPLICA IDENTITY FULL", line)[0]
 
 
