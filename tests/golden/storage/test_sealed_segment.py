@@ -15,6 +15,7 @@ import pytest
 
 from rivven.config.topic_settings import TopicConfig
 from rivven.log.encryption.sealing import (
+    ALGORITHMS,
     DataKey,
     KeyUnavailable,
     Sealer,
@@ -23,6 +24,7 @@ from rivven.log.encryption.sealing import (
     open_frame,
     parse_frame,
     parse_segment_header,
+    seal_batch,
 )
 from rivven.log.files import Buffer
 from rivven.log.partition_notes import begin
@@ -82,20 +84,23 @@ def test_golden_encrypted_segment_decrypts_by_the_documented_format_alone(path: 
 
 
 @pytest.mark.parametrize("path", VECTORS, ids=lambda path: path.stem)
-def test_golden_encrypted_segment_decrypts_with_the_current_code(path: Path) -> None:
+def test_current_code_decrypts_a_golden_encrypted_segment_and_writes_the_same_bytes(path: Path) -> None:
     fields = vector(path)
     segment = memoryview(bytes.fromhex(fields["segment"]))
     header = parse_segment_header(segment)
     assert header is not None
     assert (str(header.topic_id), header.partition) == (fields["topic_id"], fields["partition"])
     assert header.encode() == segment[:128]
+    assert header.algorithm == ALGORITHMS[fields["algorithm"]]
     sealer = DataKey(bytes.fromhex(fields["data_key"]), header.algorithm)
     position, found = 128, []
     while position < len(segment):
         size = parse_frame(segment, position)[1]
         frame = segment[position : position + size]
         assert frame_intact(frame)
-        found.append(b"".join(open_frame(sealer, header, position, frame)).hex())
+        batch = b"".join(open_frame(sealer, header, position, frame))
+        assert seal_batch(sealer, header, position, memoryview(batch), bytes(frame[77:89])) == frame
+        found.append(batch.hex())
         position += size
     assert found == fields["batches"]
 

@@ -10,10 +10,18 @@ from types import ModuleType
 
 import pytest
 
+from rivven.log.batch_search import JOINED_BYTES_MAX
 from rivven.log.encryption import sealing
-from rivven.log.encryption.frame_runs import AHEAD_BYTES, open_frames
-from rivven.log.encryption.sealing import ALGORITHMS, FRAME_OVERHEAD_BYTES, Seal, segment_sealer
-from rivven.records.batch import assemble_batch, parse_header
+from rivven.log.encryption.frame_runs import (
+    AHEAD_BYTES,
+    UNCOUNTED_BYTES,
+    DecryptedBatches,
+    decrypt_frame_at,
+    open_frames,
+)
+from rivven.log.encryption.sealing import ALGORITHMS, FRAME_OVERHEAD_BYTES, FrameRefused, Seal, segment_sealer
+from rivven.log.segment_scan import BatchDamaged
+from rivven.records.batch import HEADER_BYTES, CorruptBatch, assemble_batch, parse_header
 from rivven.records.control import Marker, build_marker
 from rivven.testing.segment_keys import StaticSegmentKeys
 from tests.seeds import seeds
@@ -111,6 +119,82 @@ def test_compiled_code_refuses_arguments_that_it_cannot_read_safely(twins):
     for secret, algorithm in ((bytes(31), 1), (bytes(32), 3)):
         with pytest.raises(ValueError, match=r"32 bytes|algorithm"):
             type(key)(secret, algorithm)
+
+
+@pytest.fixture(params=["python", pytest.param("compiled", marks=needs_the_package)])
+def seal(request):
+    """One of the twins alone, for what a comparison cannot show: both run the same Python around it."""
+    header = StaticSegmentKeys(1).create(TOPIC, 0)[0]
+    cipher = segment_sealer if request.param == "compiled" else sealing.DataKey
+    return Seal(header, cipher(bytes(32), header.algorithm))
+
+
+def frames_of(seal, batches):
+    """Returns the frames, and the position of each in its segment."""
+    positions = list(accumulate((len(batch) + FRAME_OVERHEAD_BYTES for batch in batches), initial=START))
+    frames = [
+        sealing.seal_batch(seal.sealer, seal.header, at, memoryview(batch))
+        for at, batch in zip(positions, batches, strict=False)
+    ]
+    return memoryview(bytearray().join(frames)), positions
+
+
+def test_read_of_several_runs_keeps_their_order_and_shares_its_limits_among_them(seal):
+    batches = batches_with((5, JOINED_BYTES_MAX, 7, 9, JOINED_BYTES_MAX, 11), offset=100)
+    frames, positions = frames_of(seal, batches)
+    for count, size in enumerate(accumulate(map(len, batches), initial=0)):
+        for limits in ((size, 9, 200), (50_000, count, 200), (50_000, 9, 100 + 2 * count)):
+            found, position = DecryptedBatches(*limits), START
+            # The first run ends within a frame, and the last one is empty.
+            for end in (positions[2] - 1, positions[5], positions[6], positions[6]):
+                position += found.add_run(seal, frames[position - START : end - START], position)
+            assert b"".join(found.buffers) == b"".join(batches[:count])
+            assert (found.size, position) == (size, positions[count])
+            assert found.next_offset == (100 + 2 * count if count else 0)
+
+
+@pytest.mark.parametrize("forged", [False, True])
+def test_frame_that_does_not_open_is_damage_at_its_own_position_and_a_forgery_is_told_apart(seal, forged):
+    batches = batches_with((5, 30, 5))
+    frames, positions = frames_of(seal, batches)
+    second = frames[positions[1] - START : positions[2] - START]
+    if forged:
+        second[:] = sealing.seal_batch(seal.sealer, seal.header, START, memoryview(batches[1]))
+    else:
+        second[-1] ^= 1
+    for read in (
+        lambda: DecryptedBatches(*[UNLIMITED] * 3).add_run(seal, frames, START),
+        lambda: decrypt_frame_at(seal, positions[1], second),
+    ):
+        with pytest.raises(BatchDamaged, match="its key" if forged else "CRC") as damage:
+            read()
+        assert damage.value.position == positions[1]
+    found = open_frames(seal, frames, START)
+    assert next(found)[0] == batches[0]
+    with pytest.raises(FrameRefused):
+        next(found)
+
+
+def test_run_ends_before_a_frame_whose_lengths_disagree_or_cannot_hold_a_batch(seal):
+    batches = batches_with((5, 30, 5))
+    frames, positions = frames_of(seal, batches)
+    first, size = positions[1] - START, positions[2] - positions[1]
+    too_small = HEADER_BYTES + FRAME_OVERHEAD_BYTES - 1
+    for frame_bytes, by_its_batch in ((size - 1, size), (size + 1, size), (too_small, too_small)):
+        frames[first + 8 : first + 12] = frame_bytes.to_bytes(4)
+        frames[first + 24 : first + 28] = (by_its_batch - UNCOUNTED_BYTES).to_bytes(4)
+        found = DecryptedBatches(*[UNLIMITED] * 3)
+        assert (found.add_run(seal, frames, START), b"".join(found.buffers)) == (first, batches[0])
+
+
+def test_frames_are_opened_one_by_one_up_to_one_that_is_cut_short(seal):
+    batches = batches_with((5, 30, 7))
+    frames, _ = frames_of(seal, batches)
+    assert [batch for batch, _ in open_frames(seal, frames, START)] == batches
+    found = open_frames(seal, frames[:-1], START)
+    assert [next(found)[0], next(found)[0]] == batches[:2]
+    with pytest.raises(CorruptBatch, match="cut short"):
+        next(found)
 
 
 @pytest.mark.parametrize("package", [None, ModuleType("rivven_raft")], ids=["missing", "older"])

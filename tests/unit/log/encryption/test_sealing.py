@@ -6,20 +6,28 @@ import os
 from uuid import UUID, uuid4
 
 import pytest
+from crc32c import crc32c
 
 from rivven.log.encryption.sealing import (
+    FRAME_CLEAR_BYTES,
     FRAME_OVERHEAD_BYTES,
+    SEALS_MAX,
     SEGMENT_HEADER_BYTES,
     DataKey,
     FrameRefused,
+    SealedTooNew,
     SegmentHeader,
     frame_intact,
+    frame_marker,
+    new_nonces,
     open_frame,
     parse_frame,
     parse_segment_header,
     seal_batch,
 )
-from rivven.records.batch import CorruptBatch, crc_matches, parse_header
+from rivven.records.batch import CorruptBatch, Record, build_batch, crc_matches, parse_header
+from rivven.records.control import Marker, build_marker
+from rivven.testing.segment_keys import StaticSegmentKeys
 from tests.unit.log.harness import batch_of
 
 ALGORITHMS = [1, 2]
@@ -98,6 +106,30 @@ def test_nonces_of_encrypted_frames_do_not_repeat() -> None:
     header, key, batch = header_of(), DataKey(bytes(32), 1), batch_of(b"x")
     nonces = {bytes(seal_batch(key, header, 128, batch)[77:89]) for _ in range(2000)}
     assert len(nonces) == 2000
+    assert SEALS_MAX == 1 << 32, "NIST SP 800-38D 8.3 allows a key that many random nonces"
+
+
+def test_nonces_that_are_drawn_together_share_no_random_byte(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(os, "urandom", lambda count: bytes(range(count)))
+    assert new_nonces(3) == [bytes(range(start, start + 12)) for start in (0, 12, 24)]
+
+
+@pytest.mark.parametrize(
+    "marker", [Marker(commit, epoch) for commit in (True, False) for epoch in (0, 5, 2**31 - 1)]
+)
+def test_encrypted_transaction_marker_shows_its_outcome_and_epoch_without_a_key(marker: Marker) -> None:
+    header, key, batch = header_of(), DataKey(bytes(32), 1), build_marker(9, 1, marker, 1000)
+    frame = memoryview(seal_batch(key, header, 128, memoryview(batch)))
+    assert frame_marker(parse_frame(frame, 0)[0]) == marker
+    assert b"".join(open_frame(key, header, 128, frame)) == batch
+
+
+@pytest.mark.parametrize("kind", ["transactional", "control"])
+def test_encrypted_batch_that_only_resembles_a_marker_shows_nothing_of_its_record(kind: str) -> None:
+    commit = Record(0, 1000, b"\0\0\0\1", b"\0\0\0\0\0\5", ())
+    batch = memoryview(build_batch([commit], producer_id=9, producer_epoch=1, **{kind: True}))
+    frame = seal_batch(DataKey(bytes(32), 1), header_of(), 128, batch)
+    assert parse_frame(frame, 0)[0] == parse_header(batch)._replace(crc=0)
 
 
 def test_malformed_encrypted_frame_is_refused() -> None:
@@ -106,14 +138,19 @@ def test_malformed_encrypted_frame_is_refused() -> None:
         (b"xxxx" + frame[4:], "no frame of an encrypted batch begins"),
         (frame[:4] + b"\x09" + frame[5:], "format 9"),
         (frame[:8] + b"\x00\x00\x10\x00" + frame[12:], "4096 bytes, which does not fit the"),
-        (frame[:50], "cut short"),
+        (frame[:4] + b"\x00" + frame[5:], "format 0"),
+        (frame[:8] + (len(frame) - 1).to_bytes(4) + frame[12:], "does not fit the"),
+        (frame[: FRAME_CLEAR_BYTES - 1], "cut short"),
+        (frame[:5], "cut short"),
     ):
-        with pytest.raises(CorruptBatch, match=reason):
-            parse_frame(damaged, 0)
+        for before in (b"", frame):
+            with pytest.raises(CorruptBatch, match=reason):
+                parse_frame(before + damaged, len(before))
+    assert parse_frame(frame + frame[:FRAME_CLEAR_BYTES], len(frame)) == parse_frame(frame, 0)
 
 
 def test_encrypted_segment_header_round_trips_and_is_refused_when_changed_or_truncated() -> None:
-    header = header_of(2)
+    header = StaticSegmentKeys(algorithm=2).create(uuid4(), 3)[0]
     content = header.encode()
     assert len(content) == SEGMENT_HEADER_BYTES
     assert parse_segment_header(content + b"more") == header
@@ -121,7 +158,17 @@ def test_encrypted_segment_header_round_trips_and_is_refused_when_changed_or_tru
     for at in range(4, len(content)):
         changed = bytearray(content)
         changed[at] ^= 1
-        with pytest.raises(CorruptBatch):
+        with pytest.raises(CorruptBatch) as refused:
             parse_segment_header(changed)
-    with pytest.raises(CorruptBatch, match="cut short"):
-        parse_segment_header(content[:100])
+        assert not isinstance(refused.value, SealedTooNew), "damage is no newer format"
+    for size in (4, SEGMENT_HEADER_BYTES - 1):
+        with pytest.raises(CorruptBatch, match="cut short"):
+            parse_segment_header(content[:size])
+
+
+def test_intact_segment_header_of_an_unknown_version_algorithm_or_length_is_too_new() -> None:
+    for at, value in ((4, 0), (4, 2), (5, 0), (5, 3), (11, 127), (11, 129)):
+        body = bytearray(header_of().encode()[:-4])
+        body[at] = value
+        with pytest.raises(SealedTooNew):
+            parse_segment_header(body + crc32c(body).to_bytes(4))
