@@ -123,11 +123,19 @@ from django.core.management import CommandError, call_command
 from django.tasks import default_task_backend
 from django.test import TestCase, override_settings
 
+from rivven_client.sync import Admin
 from shop.tasks import order, send_receipt
 from shop.testing import QueueTestCase
 
 
 class Leftovers(QueueTestCase):
+    def tearDown(self):
+        self.addClassCleanup(self.check_gone, default_task_backend.work_queue("default"))
+
+    def check_gone(self, group):
+        with Admin() as admin:
+            self.assertEqual(admin.group_settings(group), {})
+
     def test_1_leaves_a_delayed_task_and_runs_no_worker(self):
         order("left@example.com")
 

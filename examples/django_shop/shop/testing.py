@@ -34,6 +34,7 @@ class QueueTestCase(TransactionTestCase):
 
 
 def delete_queue(admin, name):
+    admin.alter_group(name, removed=list(admin.group_settings(name)))
     with suppress(Refused):  # The group exists only once a worker has run.
         admin.delete_group(name)
     admin.delete_topic(name)
