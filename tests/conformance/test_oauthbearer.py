@@ -18,6 +18,7 @@ from rivven.errors import ErrorCode
 from rivven.protocol.api import ApiKey
 from rivven.protocol.messages import SaslHandshakeRequest
 from rivven.testing.canary import leaks
+from rivven_client import TLS, sync
 from rivven_client.error_texts import are_signing_keys_missing
 from tests.conformance.bearer import (
     LISTENER,
@@ -44,6 +45,8 @@ from tests.shipped.issuer import (
 )
 
 pytestmark = pytest.mark.slow
+
+QUICK_REFETCH = "import rivven.identity.oidc.jwks as jwks; jwks.REFETCH_SECONDS_MIN = 0.1"
 
 
 @pytest.fixture(scope="module")
@@ -211,8 +214,7 @@ def test_broker_starts_without_its_provider_and_refuses_only_the_jwts_that_it_ca
 ) -> None:
     with ScriptedIssuer(issuer.pki) as own:
         own.script = unavailable
-        sooner = "import rivven.identity.oidc.jwks as jwks; jwks.REFETCH_SECONDS_MIN = 0.1"
-        with broker_for(tmp_path / "b", own.settings()).patch(sooner, after_imports=True) as broker:
+        with broker_for(tmp_path / "b", own.settings()).patch(QUICK_REFETCH, after_imports=True) as broker:
             assert_must_try_again(broker, own.token())
             assert broker.metric("rivven_authentication_failures_total", required=False) == 0
             assert "exp: expired" in refusal(broker, own.token(exp=1))
@@ -224,6 +226,20 @@ def test_broker_starts_without_its_provider_and_refuses_only_the_jwts_that_it_ca
             assert "is not a key of" in refusal(broker, unlisted)
             own.script = unavailable
             assert "was not a key of" in refusal(broker, unlisted)
+
+
+def test_sdk_repeats_a_call_of_the_admin_api_until_its_jwt_can_be_checked(
+    tmp_path: Path, issuer: ScriptedIssuer
+) -> None:
+    with ScriptedIssuer(issuer.pki) as own:
+        broker = broker_for(tmp_path / "b", own.settings()).patch(QUICK_REFETCH, after_imports=True)
+        own.script = lambda handler: not logged(broker, "authentication from") and unavailable(handler)
+        with broker:
+            place = {"servers": broker.connection().bootstrap, "tls": TLS(ca=broker.pki.ca)}
+            jwt = own.token(), time.time() + 300
+            with sync.Admin(**place, admin_url=broker.admin_url(), oidc=lambda: jwt) as admin:
+                assert "alice" in str(admin.api.get("/v1/whoami"))
+            assert logged(broker, "by BEARER failed", "cannot be fetched")
 
 
 def test_key_that_its_issuer_lists_twice_logs_in(tmp_path: Path, issuer: ScriptedIssuer) -> None:

@@ -24,6 +24,9 @@ TOPIC = "orders"
 GROUPS = [f"{TOPIC}-{number}" for number in range(WAITING_PER_HOST_MAX + 2)]
 """One consumer for each. Not all of them may wait for the keys."""
 
+SLOW_ANSWER_S = 4
+"""The SDK asks again after a refused login, so quick keys would hide a refusal."""
+
 PACKAGE = "org.apache.kafka.common.security.oauthbearer"
 
 
@@ -51,16 +54,25 @@ def produce(broker, value):
 def restart_without_keys(broker, issuer, provider):
     """The provider answers again once the broker has turned a login away for want of its keys."""
     answers = threading.Event()
+
+    def slowly(_request):
+        issuer.script = None  # If this answer comes too late for the broker, the next one does not.
+        answers.wait()
+        time.sleep(SLOW_ANSWER_S)
+        return False
+
+    def not_at_first(request):
+        return not answers.is_set() and unavailable(request)
+
     if provider == "slow":
-        issuer.script, reason = lambda _: not answers.wait(), "too many logins wait for keys"
+        issuer.script, reason = slowly, "too many logins wait for keys"
     else:
-        issuer.script, reason = unavailable, f"is unknown, and the keys of {issuer.url} cannot be fetched"
+        issuer.script, reason = not_at_first, f"is unknown, and the keys of {issuer.url} cannot be fetched"
     log = LogTail(broker)
     try:
         broker.restart()
         broker.until(lambda: log.lines(reason))
     finally:
-        issuer.script = None
         answers.set()
 
 

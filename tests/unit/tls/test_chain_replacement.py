@@ -3,6 +3,7 @@
 import re
 import ssl
 from datetime import UTC, datetime, timedelta
+from itertools import product
 
 import pytest
 
@@ -34,6 +35,7 @@ CAS = {
     "namesake_of_upper": Authority("upper", ROOT),
     "namesake_of_root": Authority("root"),
     "expired_upper": Authority("upper", ROOT, key=UPPER.key, seconds=-60.0),
+    "expired_lower": Authority("lower", UPPER, key=LOWER.key, seconds=-60.0),
     "future_upper": Authority("upper", ROOT, key=UPPER.key, begin=3600.0),
     "expired_stranger": Authority("stranger", seconds=-60.0),
 }
@@ -165,8 +167,13 @@ async def test_refusal_of_a_chain_names_the_ca_to_append(tmp_path, caplog, old, 
     assert re.search(rf"append .*{missing};", caplog.text)
 
 
-@pytest.mark.parametrize("ending", ["certificate", "issuing CA", "upper CA"])
-@pytest.mark.parametrize("flaw", ["chain", "name"])
+@pytest.mark.parametrize(
+    ("ending", "flaw"),
+    [
+        *product(["certificate", "issuing CA"], ["missing CA", "expired CA", "lost name"]),
+        *product(["upper CA"], ["missing CA", "lost name"]),
+    ],
+)
 async def test_refused_renewal_is_taken_before_the_chain_in_use_expires(tmp_path, ending, flaw):
     def terms(part):
         return {"seconds": 3600.0} if part == ending else {}
@@ -174,10 +181,11 @@ async def test_refused_renewal_is_taken_before_the_chain_in_use_expires(tmp_path
     lower = Authority("lower", Authority("upper", ROOT, **terms("upper CA")), **terms("issuing CA"))
     first = lower.issue(**terms("certificate"))
     site = Site(tmp_path, first)
-    if flaw == "chain":
-        renewed = issue("new_lower: new_lower upper")
-    else:
-        renewed = issue("upper: upper", dns=["other.test"], addresses=[])
+    renewed = {
+        "missing CA": issue("new_lower: new_lower upper"),
+        "expired CA": issue("lower: expired_lower"),
+        "lost name": issue("upper: upper", dns=["other.test"], addresses=[]),
+    }[flaw]
     await site.renew(renewed)
     assert await site.retry_after(3600 - 600) == first.ders
     # The next attempt would come too late.
