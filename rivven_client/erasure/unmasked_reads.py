@@ -86,8 +86,8 @@ def stored_records(
         try:
             with closing(reader.read(topic, left, topic, UNMASKED_READER)) as batches:
                 for messages in batches:
+                    _advance(positions, messages, topic)
                     yield from messages
-                    positions |= {each.partition(): each.offset() + 1 for each in messages}
             return
         except MaskedTopic:
             reason = (
@@ -104,3 +104,18 @@ def stored_records(
             positions |= moved
             for number, start in moved.items():
                 skipped(number, start)
+
+
+def _advance(positions: dict[int, int], messages: list[Any], topic: str) -> None:
+    """Moves each partition's position behind these records. Raises ClientFailed unless their offsets ascend.
+
+    Kafka's checksum leaves out a batch's offset, and a damaged one would name another person's record.
+    """
+    for each in messages:
+        number, offset = each.partition(), each.offset()
+        if offset < positions[number]:
+            raise ClientFailed(
+                f"{topic}-{number}: the log is damaged: offset {offset} follows {positions[number] - 1}",
+                hint="stop the partition's leader, and run `rivven log verify` on its data directory",
+            )
+        positions[number] = offset + 1
