@@ -149,6 +149,7 @@ def test_oddly_spelled_dotted_name_is_masked(name):
         json.dumps({"inner": json.dumps({"id": 7, "card.pan": PAN}, indent=1)})[:-9],
         '[INFO] got {"pan[0]": "41',
         "{u'id': 7, u'card.pan': u'41'}",
+        '["card.pan": "41", "id": "1"]',
         '{/* ours */ "card.pan": "41"}',
         '{ // ours\n "card.pan": "41"}',
         '[INFO] got "pan": 41',
