@@ -4,7 +4,7 @@ import pytest
 
 from rivven.config.topic_settings import TopicConfig
 from rivven.log import resume_point, resume_saver
-from rivven.log.resume_point import RESUME_NAME
+from rivven.log.resume_point import RESUME_NAME, SegmentPrefix
 from tests.unit.log.harness import DIRECTORY, NOW, batch_of, broker
 
 POINT = f"{DIRECTORY}/{RESUME_NAME}"
@@ -31,7 +31,8 @@ def next_round(b):
 def present(b):
     """What a point at the log's end must say."""
     active, end = b.log.usable().active, b.log.log_end_offset
-    return end, active.end_position, end, end - 1, active.index.entries, active.index.time_entries
+    prefix = SegmentPrefix.of(active, end, has_epochs=b.log.leader_epoch > 0)
+    return prefix, end, end - 1, active.index.entries, active.index.time_entries
 
 
 def saved(b):
@@ -39,7 +40,7 @@ def saved(b):
         return None
     (prefix, index, state), _ = resume_point.load(b.files, DIRECTORY, 10)
     last_offset = state.producers.get(7).last_offset
-    return prefix.next_offset, prefix.position, state.offset, last_offset, index.entries, index.time_entries
+    return prefix, state.offset, last_offset, index.entries, index.time_entries
 
 
 @pytest.fixture
@@ -63,7 +64,9 @@ def test_busy_log_gets_the_point_of_an_earlier_round_once_all_its_batches_are_du
     next_round(b)
     write(b, 1)
     next_round(b)
-    assert saved(b) is None and b.log.durable_end == first[0] - 1, "a busy log is not synced for a point"
+    assert saved(b) is None and b.log.durable_end == first[0].next_offset - 1, (
+        "a busy log is not synced for a point"
+    )
     sync(b)
     write(b)
     second = present(b)
@@ -120,6 +123,19 @@ def test_point_says_whether_its_batches_may_have_a_leader_epoch(b, epoch):
     sync(b)
     next_round(b)
     assert resume_point.load(b.files, DIRECTORY, 10)[0].prefix.has_epochs == bool(epoch)
+
+
+def test_point_waits_until_the_leader_epochs_of_its_synced_batches_are_saved(b):
+    write(b)
+    b.log.begin_epoch(1, b.log.log_end_offset)
+    write(b)
+    sync(b)
+    b.log.context.resume_saver._begin_round()  # Time stands still, so the epochs are not saved.
+    b.settle()
+    assert saved(b) is None and b.log.durable_end == b.log.log_end_offset
+    for _ in range(2):
+        next_round(b)
+    assert saved(b) == present(b)
 
 
 HINDRANCES = {

@@ -154,8 +154,9 @@ def test_segment_reader_skips_a_hole_of_any_size_between_batches_without_records
 def test_plain_batch_is_rewritten_only_if_its_offsets_and_the_next_ones_ascend_within_the_segment(
     files: CrashFiles, offsets: tuple[int, ...], good: int, damaged: int | None
 ) -> None:
+    # Each batch spans two offsets, and has lost its first record to a compaction.
     content = [
-        bytes(build_batch([Record(n, 0, b"k", b"v", []) for n in (first, first + 1)])) for first in offsets
+        bytes(build_batch([Record(first + 1, 0, b"k", b"v", [])], base_offset=first)) for first in offsets
     ]
     source = replace(write(files, content, None), base_offset=10, end_offset=20)
     found = read_in_order(files.open(source.path, "read"), source)

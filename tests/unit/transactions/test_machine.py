@@ -66,6 +66,7 @@ def test_transactional_id_limit_has_room_again_when_an_idle_id_expires(machine):
 
 def test_transaction_refuses_partitions_beyond_its_limit(machine):
     most = frozenset(("t", index) for index in range(PARTITIONS_MAX))
+    assert ask(machine, AddPartitions("x", LAST, most | {("u", 0)})) == E.POLICY_VIOLATION
     assert ask(machine, AddPartitions("x", LAST, most)) == frozenset()
     assert ask(machine, AddPartitions("x", LAST, frozenset({("u", 0)}))) == E.POLICY_VIOLATION
 
@@ -130,8 +131,10 @@ def test_share_of_a_user_counts_ids_and_partitions_with_their_names_in_all_shard
     answers = [init(machines[number % 2], name, "ann") for number, name in enumerate(names)]
     assert answers == [FIRST, FIRST, E.POLICY_VIOLATION if lacking else FIRST]
     assert init(machines[1], "one more", "ann") == E.POLICY_VIOLATION
-    machines = node(open_bytes_max=share_of(2 * (3 * PARTITION_BYTES + len("t" + "other")) - lacking))
-    answers = [ask(each, AddPartitions("x", init(each, "x", "ann"), partitions)) for each in machines]
+    machines = node(open_bytes_max=share_of(2 * (4 * PARTITION_BYTES + len("t" + "u" + "other")) - lacking))
+    for each in machines:  # A partition that is named again is not charged again.
+        ask(each, AddPartitions("x", init(each, "x", "ann"), frozenset({("u", 0)})))
+    answers = [ask(each, AddPartitions("x", FIRST, partitions | {("u", 0)})) for each in machines]
     assert answers == [frozenset(), E.POLICY_VIOLATION if lacking else frozenset()]
 
 

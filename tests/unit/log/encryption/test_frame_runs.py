@@ -21,7 +21,7 @@ from rivven.log.encryption.frame_runs import (
 )
 from rivven.log.encryption.sealing import ALGORITHMS, FRAME_OVERHEAD_BYTES, FrameRefused, Seal, segment_sealer
 from rivven.log.segment_scan import BatchDamaged
-from rivven.records.batch import HEADER_BYTES, CorruptBatch, assemble_batch, parse_header
+from rivven.records.batch import HEADER_BYTES, CorruptBatch, Record, assemble_batch, build_batch, parse_header
 from rivven.records.control import Marker, build_marker
 from rivven.testing.segment_keys import StaticSegmentKeys
 from tests.seeds import seeds
@@ -140,17 +140,27 @@ def frames_of(seal, batches):
 
 
 def test_read_of_several_runs_keeps_their_order_and_shares_its_limits_among_them(seal):
-    batches = batches_with((5, JOINED_BYTES_MAX, 7, 9, JOINED_BYTES_MAX, 11), offset=100)
+    sizes = 5, JOINED_BYTES_MAX, 7, 9, JOINED_BYTES_MAX, 11
+    # As after a compaction, the offsets have gaps within the batches and between them.
+    batches = [
+        bytes(build_batch([Record(offset, 0, b"k", bytes(size), ())], base_offset=offset - number))
+        for number, (offset, size) in enumerate(zip(range(109, 169, 10), sizes, strict=True))
+    ]
     frames, positions = frames_of(seal, batches)
     for count, size in enumerate(accumulate(map(len, batches), initial=0)):
-        for limits in ((size, 9, 200), (50_000, count, 200), (50_000, 9, 100 + 2 * count)):
+        for limits in (
+            (size, 9, 200),
+            (50_000, count, 200),
+            (50_000, 9, 100 + 10 * count),
+            (50_000, 9, 109 + 10 * count),
+        ):
             found, position = DecryptedBatches(*limits), START
             # The first run ends within a frame, and the last one is empty.
             for end in (positions[2] - 1, positions[5], positions[6], positions[6]):
                 position += found.add_run(seal, frames[position - START : end - START], position)
             assert b"".join(found.buffers) == b"".join(batches[:count])
             assert (found.size, position) == (size, positions[count])
-            assert found.next_offset == (100 + 2 * count if count else 0)
+            assert found.next_offset == (100 + 10 * count if count else 0)
 
 
 @pytest.mark.parametrize("forged", [False, True])
