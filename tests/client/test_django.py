@@ -8,6 +8,7 @@ import socket
 import subprocess
 from contextlib import closing, contextmanager
 from datetime import timedelta
+from functools import partial
 from http.client import HTTPConnection
 
 import pytest
@@ -119,6 +120,7 @@ def files_of_the_guide(heading):
 
 
 FURTHER_TESTS = """
+from django.conf import settings
 from django.core.management import CommandError, call_command
 from django.tasks import default_task_backend
 from django.test import TestCase, override_settings
@@ -126,6 +128,20 @@ from django.test import TestCase, override_settings
 from rivven_client.sync import Admin
 from shop.tasks import order, send_receipt
 from shop.testing import QueueTestCase
+
+send_receipt.enqueue("before any test, as by a migration")
+
+
+class OtherBackend(QueueTestCase):
+    def test_reaches_no_queue(self):
+        self.assertEqual(send_receipt.using(backend="mail").enqueue("mail").status, "SUCCESSFUL")
+
+
+@override_settings(REAL_TASKS={"default": {"BACKEND": settings.REAL_TASKS["default"]["BACKEND"]}})
+class WithoutOptions(QueueTestCase):
+    def test_has_a_queue(self):
+        send_receipt.enqueue("plain@example.com")
+        call_command("rivven_worker", "--until-empty")
 
 
 class Leftovers(QueueTestCase):
@@ -159,25 +175,37 @@ class Delays(TestCase):
         order("later@example.com")
         self.assertEqual([bool(each.task.run_after) for each in default_task_backend.results], [True, False])
 """
+# It does what pytest-django would: the settings are read after pytest's import.
+UNDER_PYTEST = """
+import os, sys, django, pytest
+os.environ["DJANGO_SETTINGS_MODULE"] = "shop.settings"
+django.setup()
+sys.exit(pytest.main(["-p", "no:cacheprovider", "--noconftest", "shop/tests.py", "shop/test_more.py"]))
+"""
 
 
 def test_tests_of_the_guide_leave_the_waiting_tasks_of_the_application_alone(python, env, tmp_path):
     recipe, project = files_of_the_guide("Test your tasks"), files_of_the_guide("Set it up")
+    switch = recipe.pop("settings.py")
+    assert (EXAMPLE / "shop/settings.py").read_text().endswith(switch.removeprefix("import sys\n").lstrip())
     assert recipe == {name: (EXAMPLE / name).read_text() for name in ("shop/testing.py", "shop/tests.py")}
     # The example's test has the prefix shop- on this broker.
     settings = project.pop("settings.py").replace('"shop-', '"real-')
-    settings += 'DATABASES = {"default": {"ENGINE": "django.db.backends.sqlite3", "NAME": "shop.sqlite3"}}'
+    settings += 'DATABASES = {"default": {"ENGINE": "django.db.backends.sqlite3", "NAME": "shop.sqlite3"}}\n'
+    settings += f'TASKS["mail"] = TASKS["default"]\n{switch}'
     project |= {"shop/__init__.py": "", "shop/settings.py": settings, "shop/test_more.py": FURTHER_TESTS}
     (tmp_path / "shop").mkdir()
     for name, text in (project | recipe).items():
         (tmp_path / name).write_text(text)
     shutil.copy(EXAMPLE / "manage.py", tmp_path)
 
-    def manage(*words):
+    def run(*words):
         how = {"env": env, "cwd": tmp_path, "capture_output": True, "text": True, "timeout": 200}
-        done = subprocess.run([python, "manage.py", *words], **how)
-        assert done.returncode == 0, done.stderr
+        done = subprocess.run([python, *words], **how)
+        assert done.returncode == 0, done.stdout + done.stderr
         return done.stdout + done.stderr
+
+    manage = partial(run, "manage.py")
 
     login = {"auth": (env["RIVVEN_USER"], env["RIVVEN_PASSWORD"]), "tls": TLS(env["RIVVEN_CA"])}
     with sync.Admin(servers=env["RIVVEN_SERVERS"], admin_url=env["RIVVEN_ADMIN_URL"], **login) as admin:
@@ -191,7 +219,8 @@ def test_tests_of_the_guide_leave_the_waiting_tasks_of_the_application_alone(pyt
         manage("shell", "-c", "from shop.tasks import *\nfor n in range(20): send_receipt.enqueue(n)")
         before = until(lambda: admin.group("real-default").jobs.waiting == 20 and state())
 
-        assert "Ran 6 tests" in manage("test", "shop")
+        assert "Ran 8 tests" in manage("test", "shop")
+        assert "8 passed" in run("-c", UNDER_PYTEST)
         until(lambda: state() == before, why=state)
 
 

@@ -2,7 +2,7 @@ from django.core.management import call_command
 from django.test import TestCase
 
 from shop.tasks import send_receipt
-from shop.testing import QueueTestCase, without_queues
+from shop.testing import QueueTestCase
 
 
 class WithAWorker(QueueTestCase):
@@ -13,7 +13,6 @@ class WithAWorker(QueueTestCase):
         self.assertEqual(result.return_value, "sent to ann@example.com")
 
 
-@without_queues
 class WithoutAWorker(TestCase):
     def test_receipt_is_sent(self):
         self.assertEqual(send_receipt.enqueue("bob@example.com").return_value, "sent to bob@example.com")
