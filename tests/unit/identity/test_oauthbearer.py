@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from types import SimpleNamespace
+
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
@@ -21,6 +23,7 @@ from rivven.identity.oauthbearer import (
     ClientMessage,
     MalformedMessage,
     OAuthBearerAuthenticator,
+    oauthbearer,
     parse_message,
 )
 from tests.unit.identity.bearing import (
@@ -56,6 +59,9 @@ def begin(world: World | None = None, context: AuthContext = TLS) -> OAuthBearer
         (message("abc", "", "host=x", "port=9092", "traceId=7 8"), ClientMessage("abc")),
         (b"y,,\x01auth=bearer  a.b-c_d~e+f/g==\x01\x01", ClientMessage("a.b-c_d~e+f/g==")),
         (b"n,,\x01host=x\x01auth=BEARER abc\x01\x01", ClientMessage("abc")),
+        (message("abc", "a==3D2C=2C=2C"), ClientMessage("abc", "=2C,,")),
+        (message("abc", "", "empty=", "namespace=acme/a=b"), ClientMessage("abc", None, "acme/a=b")),
+        (message("abc", "", *(f"{'k' * size}=v" for size in range(1, 32))), ClientMessage("abc")),
     ],
 )
 def test_valid_oauthbearer_messages_are_parsed(data: bytes, parsed: ClientMessage) -> None:
@@ -76,6 +82,8 @@ def test_valid_oauthbearer_messages_are_parsed(data: bytes, parsed: ClientMessag
         b"n,,\x01auth=Bearer\x01\x01",
         b"n,,\x01auth=Bearer a b\x01\x01",
         b"n,,\x01auth=Bearer abc\x01auth=Bearer def\x01\x01",
+        b"n,,\x01auth=Bearer abc\x01namespace=a\x01namespace=b\x01\x01",
+        b"n,,\x01auth=Bearer abc\x01\x01more",
         b"n,,\x01auth=Bearer abc\x01k1=v\x01\x01",
         b"n,,\x01auth=Bearer abc\x01k\x01\x01",
         b"n,,\x01auth=Bearer abc\x01k=\xc3\xa9\x01\x01",
@@ -98,6 +106,18 @@ def test_valid_oauthbearer_token_authenticates_with_an_empty_response() -> None:
     found = begin().step(message(token()), NOW)
     assert isinstance(found, Authenticated)
     assert (found.principal.name, found.token) == ("kc-alice", b"")
+
+
+@pytest.mark.parametrize(("pairs", "realm"), [((), ""), (("namespace=acme/prod",), "acme/prod")])
+def test_oauthbearer_token_is_checked_for_the_clients_address_and_namespace(
+    pairs: tuple[str, ...], realm: str
+) -> None:
+    asked = []
+    bearer = SimpleNamespace(
+        verify=lambda text, host, now_ms, _finish, realm: asked.append((text, host, now_ms, realm))
+    )
+    oauthbearer(TLS, SimpleNamespace(bearer=bearer), bytes).step(message("abc", "a=alice", *pairs), NOW)
+    assert asked == [("abc", HOST, NOW, realm)]
 
 
 def test_rivven_api_token_never_reaches_the_jwt_parser() -> None:
@@ -123,13 +143,14 @@ def test_oauthbearer_authzid_must_be_the_principal_or_empty(authzid: str) -> Non
         (message("garbage"), "not a signed JWT"),
         (message(token(), "a=alice"), "authorization identity (authzid) is not the principal kc-alice"),
         (message(token(), "a=root"), "authorization identity (authzid) is not"),
+        (message(token(), "a=KC-alice"), "authorization identity (authzid) is not"),
     ],
 )
 def test_oauthbearer_answers_every_bad_token_alike(data: bytes, reason: str) -> None:
     authenticator = begin()
     first = authenticator.step(data, NOW)
     assert isinstance(first, Challenge)
-    assert first.token == INVALID_TOKEN.encode()
+    assert first.token == b'{"status":"invalid_token"}'
     assert reason in first.failure
     last = authenticator.step(b"\x01", NOW)
     assert last == Rejected(first.failure, text=INVALID_TOKEN, reported=True)
@@ -148,7 +169,8 @@ def test_oauthbearer_expects_only_the_acknowledgement_after_a_bad_token(answer: 
 def test_oauthbearer_accepts_no_further_message_after_a_valid_token(again: bytes) -> None:
     authenticator = begin()
     assert isinstance(authenticator.step(message(token()), NOW), Authenticated)
-    assert isinstance(authenticator.step(again, NOW), Rejected)
+    last = authenticator.step(again, NOW)
+    assert isinstance(last, Rejected) and not last.reported
 
 
 def test_oauthbearer_without_tls_is_refused_before_the_token_is_checked() -> None:

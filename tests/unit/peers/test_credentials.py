@@ -221,6 +221,9 @@ async def test_configured_node_certificate_is_checked_at_start(
     later = SimpleNamespace(now_ms=lambda: SystemClock().now_ms() + 70 * 3_600_000)
     nodes.start(1, A, tls).links.report_expiries_to(ExpiryList(later, Metrics(), Tasks()))
     assert "cluster.tls.cert_path: a certificate in the chain expires in 2.0 hours" in caplog.text
+    caplog.clear()
+    nodes.start(2).links.report_expiries_to(ExpiryList(later, Metrics(), Tasks()))
+    assert "expires" not in caplog.text, "a certificate that is made from the secret has no end"
 
 
 async def test_configured_node_certificates_are_reloaded_and_the_node_key_is_kept(
@@ -292,14 +295,23 @@ async def test_each_change_of_a_nodes_credentials_is_audited_once(nodes: Nodes, 
         authority.issue(tmp_path, node_name(1))
         assert await reloaded() == []
         assert audited(one) == [("peers:cluster.tls", SUCCESS)]
+    one.configure(A, "short")
     one.path.write_text("cluster: [")
+    authority.issue(tmp_path, node_name(1))
     await reloaded()
-    assert audited(one) == [("peers:cluster", FAILURE)]
+    assert audited(one) == [
+        ("peers:cluster", FAILURE),
+        ("peers:cluster.secret", FAILURE),
+        ("peers:cluster.tls", SUCCESS),
+    ], "a broken file delays only its own part"
 
 
 @pytest.mark.usefixtures("on_request")
-async def test_node_remembers_its_dropped_secrets_and_restarts_only_with_accepted_ones(nodes: Nodes) -> None:
-    one, third = nodes.start(1), new_secret()
+async def test_node_remembers_its_dropped_secrets_and_restarts_only_with_accepted_ones(
+    nodes: Nodes, tmp_path: Path
+) -> None:
+    one, third = nodes.start(1, A, Authority().issue(tmp_path, node_name(1))), new_secret()
+    (tmp_path / f"{node_name(1)}.cert_path").write_text("half")  # This problem hides no other.
     for step, dropped in ((A, B), ()), ((A, third), (B,)), ((third, A), (B,)), ((third,), (B, A)):
         one.configure(*step)
         await reloaded()
@@ -308,11 +320,16 @@ async def test_node_remembers_its_dropped_secrets_and_restarts_only_with_accepte
     accepted = one.network.config_in_force()
     (elsewhere := one.directory / "elsewhere").write_text(B)
     one.path.write_text(one.path.read_text().replace(str(one.directory / "secret"), str(elsewhere)))
-    assert await reloaded()
+    assert len(await reloaded()) == 2
+    assert one.network.config_in_force() == accepted
+    assert elsewhere in watched_paths(), "so that a mended file is seen"
+    text = one.path.read_text()
+    one.path.write_text("cluster: [")
+    await reloaded()
     assert one.network.config_in_force() == accepted
     elsewhere.write_text(third)
-    one.path.write_text(one.path.read_text().replace("127.0.0.1:0", "127.0.0.1:1"))
-    assert await reloaded() == []
+    one.path.write_text(text.replace("127.0.0.1:0", "127.0.0.1:1"))
+    await reloaded()
     in_force = one.network.config_in_force().cluster
     assert (in_force.secret.path, in_force.listener) == (elsewhere, accepted.cluster.listener)
 
@@ -384,7 +401,8 @@ async def test_certificate_that_is_not_valid_yet_is_taken_over_when_it_becomes_v
     root = authorities.Authority()
     one = nodes.start(1, A, files_of(tmp_path, 1, [root]))
     files_of(tmp_path, 1, [root], begin=authorities.DAY_S)
-    assert await reloaded()
+    await asyncio.sleep(0)  # Its watcher starts.
+    await check_all()
     one.ahead_ms = 2 * 86_400_000
     await check_all()
     assert audited(one) == [("peers:cluster.tls", FAILURE), ("peers:cluster.tls", SUCCESS)]

@@ -405,3 +405,24 @@ async def test_expired_node_certificate_is_refused_as_something_that_a_renewal_m
         await one.ask(2)
     assert not isinstance(caught.value, Incompatible)
     assert not two.callers
+
+
+@pytest.mark.parametrize(
+    ("answer", "incompatible"), [(b"", False), (b"HTTP/1.1 400 Bad Request\r\n\r\n", True)]
+)
+async def test_server_that_hangs_up_in_the_handshake_is_incompatible_only_if_it_speaks_something_else(
+    nodes: Nodes, answer: bytes, incompatible: bool
+) -> None:
+    """A node that starts gives up on an incompatible peer, but not on one that restarts."""
+
+    async def hang_up(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+        await reader.read(1 << 16)
+        writer.write(answer)
+        writer.close()
+
+    server = await asyncio.start_server(hang_up, "127.0.0.1", 0)
+    nodes.callback(server.close)
+    nodes.engines[1], nodes.addresses[2] = "ssl", f"127.0.0.1:{server.sockets[0].getsockname()[1]}"
+    with pytest.raises(Unreachable) as caught:
+        await nodes.start(1).ask(2)
+    assert isinstance(caught.value, Incompatible) is incompatible

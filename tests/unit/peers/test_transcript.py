@@ -45,6 +45,7 @@ def proof(content, secret=A, **covered):
 
 
 HELLO = msgpack.encode(hello(public(KEY)))
+SIGNED = signed(HELLO)
 
 
 @pytest.fixture(scope="module")
@@ -67,16 +68,20 @@ def test_proofs_of_a_peer_login_are_as_documented(own, secret):
 
 
 UNKNOWN_CURVE = public(KEY).replace(bytes.fromhex("2a8648ce3d030107"), bytes.fromhex("2a8648ce3d030163"))
+DEEP_HELLO = bytes([HELLO[0] + 1]) + HELLO[1:] + b"\x91" * 100_000
+"""It has one more field, in which each array begins with another."""
 FALSE_PROOFS = {
     "empty": b"",
     "without its HMAC": signed(HELLO),
     "by another secret": proof(signed(HELLO), new_secret()),
     "with the HMAC of another signature": proof(signed(HELLO))[:32] + signed(HELLO),
+    "with half of its HMAC": proof(SIGNED)[:16] + bytes(16) + SIGNED,
     "with an HMAC for the other role": proof(signed(HELLO), role=b"server"),
     "signed for the other role": proof(signed(HELLO, role=b"server")),
     "signed for another connection": proof(signed(HELLO, said=(*OPENING[:2], b"another challenge"))),
     "with a number as signature": proof(msgpack.encode((HELLO, 1))),
     "cut short": proof(signed(HELLO)[:-1]),
+    "nested too deeply": proof(signed(DEEP_HELLO)),
     "without a key": proof(signed(msgpack.encode(hello(b"no key")))),
     "with another kind of key": proof(
         signed(msgpack.encode(hello(public(ed25519.Ed25519PrivateKey.generate()))))

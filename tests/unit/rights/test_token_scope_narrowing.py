@@ -24,7 +24,7 @@ from tests.unit.rights.engines import Silent
 from tests.unit.rights.role_sources import Store
 
 BOB = Subject(Principal("User", "bob"), "127.0.0.1")
-PATTERNS = ("*", "a", "a*", "ab", "ab*", "b")
+PATTERNS = ("*", "a", "a*", "ab", "ab*", "b", "b*")
 
 
 def rule(name, operation, permission=Permission.ALLOW):
@@ -127,7 +127,7 @@ def test_exchanged_token_scope_has_what_any_acl_or_role_gives_and_no_acl_takes()
         acl("topic:a", Operation.WRITE, who="Group:staff"),
         acl("topic:b", Operation.WRITE, host="127.0.0.1"),
         acl("topic:b*", Operation.READ),
-        acl("topic:c", Operation.WRITE, Permission.DENY),
+        acl("topic:c", Operation.WRITE, Permission.DENY, who="Role:shipping"),
         acl("topic:d", Operation.READ, Permission.DENY),
         acl("topic:e", Operation.WRITE, host="10.0.0.1"),
         acl("topic:f", Operation.READ, Permission.DENY),

@@ -118,6 +118,14 @@ def test_login_with_a_wrong_secret_reveals_nothing_about_the_token(store: Store)
     assert store.refused(forged).startswith("wrong secret")
 
 
+def test_whole_hash_of_a_token_secret_must_match(store: Store) -> None:
+    new = store.make()
+    right = stored(new.secret)
+    for digest in right.digest[:16] + bytes(16), bytes(16) + right.digest[16:], right.digest[:16], b"":
+        store.change(new, secret=replace(right, digest=digest))
+        assert store.refused(new.text).startswith("wrong secret")
+
+
 def test_token_hashed_with_another_key_is_distinguished_from_a_wrong_secret(store: Store) -> None:
     new = store.make(key=TokenHashKey(b"o" * 32))
     assert "token-hash.key" in store.refused(new.text)
