@@ -84,6 +84,7 @@ nav:
       - operate/clocks.md
       - operate/kubernetes.md
       - operate/kustomize.md
+      - operate/kubernetes-recovery.md
       - operate/apply.md
       - operate/proxies.md
       - operate/processes.md

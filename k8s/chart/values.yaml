@@ -32,6 +32,10 @@ resources:
 startupProbe:
   periodSeconds: null # 2
   failureThreshold: null # 450
+# For a restore or a repair: the pods get their volumes, configuration and Secrets, but run no broker, and no job of the chart runs.
+# It stops the cluster. See docs/operate/kubernetes-recovery.md.
+diagnosticMode:
+  enabled: false
 
 # The volume for the data. `storage` is another name for `persistence`.
 persistence:

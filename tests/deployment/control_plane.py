@@ -1,7 +1,7 @@
 """A real kube-apiserver and etcd, in a network namespace that has nothing but loopback.
 
 There is no controller and no kubelet. The jobs that Helm waits for are run as pods, and no broker ever runs:
-to Helm and the jobs, the cluster is down. `test_kubelet.py` has a whole cluster, which is far slower.
+to Helm and the jobs, the cluster is down. `controllers.py` adds controllers and brokers.
 """
 
 from __future__ import annotations
@@ -69,7 +69,7 @@ class ControlPlane:
             command.append(f"--values={self.directory}/values.json")
         environment = {"HOME": str(self.directory), "HELM_KUBETOKEN": self.token}
         log, self.logs = self.directory / "helm.log", {}
-        with _running(command, log, environment) as helm:
+        with running(command, log, environment) as helm:
             until(lambda: self._run_hooks() or helm.poll() is not None, 400, log.read_text)
         if helm.returncode:
             raise HelmFailed("\n".join([log.read_text(), *self.logs.values()]))
@@ -108,7 +108,18 @@ class ControlPlane:
 def control_plane(directory):
     if os.geteuid():
         pytest.skip("running a pod as another user takes root")
-    etcd, server, _ = map(program, ("etcd", "kube-apiserver", "helm"))  # They may need the machine's network.
+    for name in ("etcd", "kube-apiserver", "helm"):  # They may need the machine's network.
+        program(name)
+    with private_network(()) as network:
+        run("ip", "link", "set", "lo", "up")
+        assert not run("ip", "route"), "no route leads out"
+        with api_server_in(network, directory) as plane:
+            yield plane
+
+
+@contextmanager
+def api_server_in(network, directory):
+    etcd, server = program("etcd"), program("kube-apiserver")
     key, tokens, log = directory / "accounts.key", directory / "tokens.csv", directory / "apiserver.log"
     run(required("openssl"), "genrsa", "-out", key, "2048")
     store = [etcd, f"--data-dir={directory}/etcd", f"--initial-cluster=default={_PEER}"]
@@ -128,14 +139,12 @@ def control_plane(directory):
         "service-account-signing-key-file": key,
         "service-cluster-ip-range": "10.96.0.0/24",
     }
-    with private_network(()) as network, ExitStack() as stack:
-        run("ip", "link", "set", "lo", "up")
-        assert not run("ip", "route"), "no route leads out"
+    with ExitStack() as stack:
         plane = ControlPlane(directory, network)
         tokens.write_text(f"{plane.token},admin,1,system:masters\n")
-        stack.enter_context(_running(store, directory / "etcd.log", {}))
+        stack.enter_context(running(store, directory / "etcd.log", {}))
         command = [server, *(f"--{name}={value}" for name, value in options.items())]
-        process = stack.enter_context(_running(command, log, {}))
+        process = stack.enter_context(running(command, log, {}))
         until_served(
             process, log, 300, lambda: plane.request("GET", "services/kubernetes"), (OSError, AssertionError)
         )
@@ -143,7 +152,7 @@ def control_plane(directory):
 
 
 @contextmanager
-def _running(command, log, environment):
+def running(command, log, environment):
     with log.open("w") as out, subprocess.Popen(command, stdout=out, stderr=out, env=environment) as process:
         try:
             yield process

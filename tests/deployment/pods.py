@@ -176,7 +176,7 @@ class Pod:
 
     def inside(self, command, *more):
         """The command line that runs `command` in this pod."""
-        image, user = self.site.image, self.spec["securityContext"]
+        image = self.site.image
         line = [required("bwrap"), "--unshare-pid", "--as-pid-1", "--new-session", "--die-with-parent"]
         line += ["--cap-add", "ALL", "--proc", "/proc", "--dev", "/dev", "--clearenv"]  # setpriv drops them.
         for mount in self.container["volumeMounts"]:
@@ -188,16 +188,13 @@ class Pod:
         for variable in (*(entry.split("=", 1) for entry in image["Env"]), *self.environment().items()):
             line += ["--setenv", *variable]
         line += ["--dir", image["WorkingDir"], "--chdir", image["WorkingDir"], "--remount-ro", "/", *more]
-        line += ["setpriv", f"--reuid={user['runAsUser']}", f"--regid={user['runAsGroup']}"]
+        return [*line, *self.as_user(), "--pdeathsig=keep", *command]
+
+    def as_user(self):
+        user = self.spec["securityContext"]
+        line = ["setpriv", f"--reuid={user['runAsUser']}", f"--regid={user['runAsGroup']}"]
         line += [f"--groups={user['fsGroup']}" if "fsGroup" in user else "--clear-groups"]
-        return [
-            *line,
-            "--inh-caps=-all",
-            "--bounding-set=-all",
-            "--no-new-privs",
-            "--pdeathsig=keep",
-            *command,
-        ]
+        return [*line, "--inh-caps=-all", "--bounding-set=-all", "--no-new-privs"]
 
     def execute(self, line, text=""):
         return run(*self.inside(self.localised(line).split()), input=text, timeout=100)

@@ -230,11 +230,11 @@ class Release:
         def accept(listener):
             with suppress(OSError):
                 while True:
-                    _in_background(self._forward, listener.accept()[0], service, port)
+                    in_background(self._forward, listener.accept()[0], service, port)
 
         if at not in self._listeners:
             self._listeners[at] = socket.create_server(at)
-            _in_background(accept, self._listeners[at])
+            in_background(accept, self._listeners[at])
 
     def _forward(self, client, service, port):
         """The pods take turns. A pod may end at any moment, and so may the service."""
@@ -246,8 +246,8 @@ class Release:
                     continue
                 if spec.get("publishNotReadyAddresses") or pod.passes("readinessProbe"):
                     with socket.create_connection((pod.address, pod.ports.get(port, port))) as server:
-                        back = _in_background(_copy, server, client)
-                        _copy(client, server)
+                        back = in_background(copy_stream, server, client)
+                        copy_stream(client, server)
                         back.join()
                     return
 
@@ -310,13 +310,13 @@ def _events(item):
     return re.findall(r"[\w-]+", (item["metadata"].get("annotations") or {}).get("helm.sh/hook", ""))
 
 
-def _in_background(function, *arguments):
+def in_background(function, *arguments):
     thread = threading.Thread(target=function, args=arguments, daemon=True)
     thread.start()
     return thread
 
 
-def _copy(source, target):
+def copy_stream(source, target):
     with suppress(OSError):
         while data := source.recv(1 << 16):
             target.sendall(data)

@@ -874,7 +874,47 @@ def test_helm_chart_notes_name_the_pods_that_were_not_ready(namespace, layout, r
         }
     printed = notes(namespace, **values)
     assert ("WARNING: a pod was not ready" in printed) == bool(broken)
-    assert re.findall("delete pod (.*)", printed) == ([broken] if broken else [])
+    assert re.findall("delete pod (.*) --wait=false", printed) == ([broken] if broken else [])
+
+
+DIAGNOSTIC = {"diagnosticMode": {"enabled": True}}
+
+
+@pytest.mark.slow
+def test_diagnostic_mode_keeps_the_volumes_and_has_no_broker_job_or_port_for_clients():
+    own_list = {"name": "RIVVEN_SECURITY__IP_ALLOWLIST__CIDRS", "value": "10.0.0.0/8"}
+    values = EVERYTHING | {"restartCheck": {"enabled": True}, "extraEnv": [own_list]}
+    usual, made = render(**values), render(**values, **DIAGNOSTIC)
+    assert len(of_kind(usual, "Job")) == 4 and not of_kind(made, "Job")
+    assert not any("helm.sh/hook" in item["metadata"].get("annotations", {}) for item in made.values())
+    assert configurations(made) == configurations(usual) and claims(made) == claims(usual)
+    assert pod(made)["volumes"] == pod(usual)["volumes"]
+    assert container(made)["volumeMounts"] == container(usual)["volumeMounts"]
+    assert container(made)["command"][0] == "sh" and not [key for key in container(made) if "Probe" in key]
+    assert of_kind(made, "Service") == of_kind(usual, "Service"), "a load balancer keeps its address"
+    targets = {port["targetPort"] for each in of_kind(made, "Service") for port in each["spec"]["ports"]}
+    assert targets == {"kafka", "admin", "peers", "external", "rest"}, "a number would reach any pod"
+    assert [port["name"] for port in container(made)["ports"]] == ["peers"]
+    [allowed] = [each["value"] for each in container(made)["env"] if each["name"] == own_list["name"]]
+    assert allowed == "127.0.0.1,::1,$(DIAGNOSTIC_POD_IP)"
+
+
+@pytest.mark.slow
+def test_upgrade_that_ends_diagnostic_mode_waits_for_no_broker_and_removes_no_node(namespace):
+    def upgrade_jobs():
+        jobs = of_kind(namespace.install(**values), "Job")
+        return [job["metadata"]["name"] for job in jobs if "upgrade" in str(job["metadata"]["annotations"])]
+
+    values = {"replicaCount": 5, "apply": EVERYTHING["apply"], "restartCheck": {"enabled": True}}
+    namespace.install(**values)
+    with refused("No node can be drained"):
+        namespace.install(replicaCount=3, **DIAGNOSTIC)
+    namespace.install(**values, **DIAGNOSTIC)
+    with refused("No node can be drained"):
+        namespace.install(replicaCount=3)
+    assert "delete pod -l rivven.io/diagnostic," in notes(namespace, **values)
+    assert not upgrade_jobs()
+    assert sorted(upgrade_jobs()) == ["rivven-apply", "rivven-guard"]
 
 
 def test_helm_chart_notes_explain_how_to_connect(namespace):

@@ -136,6 +136,21 @@ def test_default_helm_chart_equals_the_kustomize_base():
     assert template["spec"]["containers"][0]["image"] == f"rivven:{__version__}"
 
 
+def test_diagnostic_component_makes_the_pods_of_the_charts_diagnostic_mode(tmp_path):
+    overlay = "{resources: [../k8s/base], components: [../k8s/diagnostic]}"
+    own, charts = (
+        made["StatefulSet/rivven"]["spec"]["template"]
+        for made in (Site(tmp_path, overlay=overlay).manifests, chart("--set=diagnosticMode.enabled=true"))
+    )
+    assert (
+        own["metadata"]["labels"]["rivven.io/diagnostic"]
+        == charts["metadata"]["labels"]["rivven.io/diagnostic"]
+    )
+    [container], [charts_container] = own["spec"]["containers"], charts["spec"]["containers"]
+    assert not container.pop("ports", None)
+    assert container | {"env": None} == charts_container | {"env": None}
+
+
 def test_every_helm_chart_value_changes_the_rendered_manifests(tmp_path):
     values = {
         "image": {"repository": "own", "tag": "new"},

@@ -57,8 +57,15 @@ class Network:
             finally:
                 _call("setns", before.fileno(), _CLONE_NEWNET)
 
+    def entry(self, host):
+        """The start of a command line that runs the rest on that host."""
+        return ["nsenter", f"--net={self._path(host)}"]
+
+    def _path(self, host):
+        return f"/proc/{os.getpid()}/fd/{self._namespaces[host].fileno()}"
+
     def connect(self, host):
-        namespace, gateway = f"/proc/{os.getpid()}/fd/{self._namespaces[host].fileno()}", f"10.0.{host}.1"
+        namespace, gateway = self._path(host), f"10.0.{host}.1"
         self.ip(ROUTER, f"link add name host{host} type veth peer name uplink netns {namespace}")
         for place, device, own in ((ROUTER, f"host{host}", gateway), (host, "uplink", address(host))):
             self.ip(place, f"address add {own}/24 dev {device}", f"link set {device} up", "link set lo up")

@@ -5,7 +5,7 @@ Decides what the values leave open, from what exists in Kubernetes, and puts the
 {{- if not .r }}
   {{- $v := .Values }}
   {{- /* `helm upgrade --reuse-values` brings the defaults of the older chart, which lacks these sections. */}}
-  {{- range splitList " " "persistence keys tls admin users cluster listeners service networkPolicy rack podDisruptionBudget drain serviceMonitor apply serviceAccount serviceAccountLogins prometheusRule startupProbe configCheck config" }}
+  {{- range splitList " " "persistence keys tls admin users cluster listeners service networkPolicy rack podDisruptionBudget drain serviceMonitor apply serviceAccount serviceAccountLogins prometheusRule startupProbe diagnosticMode configCheck config" }}
     {{- $_ := set $v . (get $v . | default dict) }}
   {{- end }}
   {{- $name := include "rivven.name" . }}
@@ -21,6 +21,7 @@ Decides what the values leave open, from what exists in Kubernetes, and puts the
   {{- $_ := set $r "external" ($v.listeners.external | default dict) }}
   {{- $_ := set $r "rest" ($v.listeners.rest | default dict) }}
   {{- $_ := set $r "policy" (ne (toString $v.networkPolicy.enabled) "false") }}
+  {{- $_ := set $r "diagnostic" ($v.diagnosticMode.enabled | default false) }}
   {{- if $v.serviceAccountLogins.enabled }}
     {{- $_ := set $r "audience" ($v.serviceAccountLogins.audience | default (printf "%s.%s.svc" $name .Release.Namespace)) }}
   {{- end }}
@@ -71,6 +72,7 @@ Decides what the values leave open, from what exists in Kubernetes, and puts the
 {{- $_ := set $r "live" (or $list $running $claim | empty | not) }}
 {{- $_ := set $r "running" $running }}
 {{- $_ := set $r "had" $had }}
+{{- $_ := set $r "wasDiagnostic" (hasKey (dig "spec" "template" "metadata" "labels" dict $running) "rivven.io/diagnostic") }}
 {{- $_ := set $r "before" (dig "metadata" "annotations" "rivven.io/nodes" "0" $running | int) }}
 {{- end }}
 

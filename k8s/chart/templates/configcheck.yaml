@@ -3,7 +3,7 @@
 {{- $v := .Values }}
 {{- /* The job also proves that the registry of a parent chart has the image. */}}
 {{- $needed := or $v.config $v.extraEnvFrom (contains "RIVVEN_" (toJson $v.extraEnv)) $r.global.imageRegistry }}
-{{- if ternary $v.configCheck.enabled $needed (kindIs "bool" $v.configCheck.enabled) }}
+{{- if and (not $r.diagnostic) (ternary $v.configCheck.enabled $needed (kindIs "bool" $v.configCheck.enabled)) }}
 {{- /* A parent chart may bring the Secrets that the job needs, and before the install they do not exist. */}}
 {{- $borrows := or $v.imagePullSecrets $r.global.imagePullSecrets $v.extraEnvFrom (contains "KeyRef" (toJson $v.extraEnv)) }}
 {{- $events := ternary "pre-install,pre-upgrade" "pre-upgrade" (not (and $borrows (include "rivven.isSubchart" .))) }}

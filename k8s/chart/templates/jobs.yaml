@@ -3,7 +3,7 @@
 {{- $apply := .Values.apply }}
 {{- $asked := (.Values.restartCheck).enabled }}
 {{- $serves := dig "status" "readyReplicas" 0 $r.running | int }}
-{{- if and $r.secrets.admin (ternary $asked $serves (kindIs "bool" $asked)) }}
+{{- if and (not $r.diagnostic) (not $r.wasDiagnostic) $r.secrets.admin (ternary $asked $serves (kindIs "bool" $asked)) }}
 ---
 # A running broker may hold the last copy of a key, so no pod is replaced while a restart may lose something. Only that answer,
 # exit code 17, stops the upgrade: it must still be able to repair brokers that are down, and an older image lacks the command.
@@ -26,7 +26,7 @@ spec:
     {{- $steps := dict "containers" (list "cluster" "check-restart") }}
     {{- include "rivven.jobPod" (dict "root" . "command" (list "sh" "-c" $script "sh") "steps" $steps) | trim | nindent 4 }}
 {{- end }}
-{{- if $r.drains }}
+{{- if and (not $r.diagnostic) $r.drains }}
 {{- $seconds := .Values.drain.timeoutSeconds | default 3600 | int }}
 ---
 # A rollback runs this job as it was rendered, so the job finds out for itself whether a node goes: the ConfigMap that is about to
@@ -54,7 +54,8 @@ spec:
     {{- $mounts := list (dict "path" (dir $file) "volume" $volume) }}
     {{- include "rivven.jobPod" (dict "root" . "command" (list "sh" "-c" $script "sh") "steps" $steps "mounts" $mounts) | trim | nindent 4 }}
 {{- end }}
-{{- if include "rivven.isSet" $apply.resources }}
+{{- /* After diagnosticMode, no broker runs until the pods are deleted, and Helm would wait for this job before that. */}}
+{{- if and (not $r.diagnostic) (not $r.wasDiagnostic) (include "rivven.isSet" $apply.resources) }}
 ---
 apiVersion: v1
 kind: ConfigMap

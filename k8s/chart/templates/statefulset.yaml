@@ -27,7 +27,7 @@ spec:
     matchLabels: {{ toJson $r.nameLabel }}
   template:
     metadata:
-      labels: {{ merge (dict) $r.own ($v.podLabels | default dict) $r.labels | toJson }}
+      labels: {{ merge (ternary (dict "rivven.io/diagnostic" "true") dict $r.diagnostic) $r.own ($v.podLabels | default dict) $r.labels | toJson }}
       annotations:
         {{- range $key, $value := $v.podAnnotations }}
         {{ toJson $key }}: {{ toJson $value }}
@@ -39,20 +39,48 @@ spec:
       terminationGracePeriodSeconds: 70
       {{- include "rivven.pod" . | nindent 6 }}
       {{- with include "rivven.placement" . }}{{ trim . | nindent 6 }}{{ end }}
+      {{- if $r.diagnostic }}
+      # The pod's profile reaches a broker that is started by hand in this pod, and no other.
+      hostAliases:
+        - {ip: 127.0.0.1, hostnames: {{ list $r.name $r.service | toJson }}}
+      {{- end }}
       containers:
         - name: rivven
           {{- include "rivven.container" . | nindent 10 }}
+          {{- if $r.diagnostic }}
+          # Process 1 ignores a signal for which it has no handler.
+          command: [sh, -c]
+          args: ["trap exit TERM; sleep infinity & wait"]
+          {{- else }}
           args: [server, --config, /etc/rivven/{{ ternary "$(POD_NAME)" "rivven" $r.cluster }}.yaml]
+          {{- end }}
           env:
             - name: XDG_CONFIG_HOME
               value: {{ if $r.secrets.admin }}/etc/rivven-profile{{ else }}/tmp{{ end }}
             {{- with include "rivven.variables" . }}{{ trim . | nindent 12 }}{{ end }}
             {{- range $v.extraEnv }}
+            {{- if not (and $r.diagnostic (hasPrefix "RIVVEN_SECURITY__IP_ALLOWLIST" .name)) }}
             - {{ toJson . }}
+            {{- end }}
+            {{- end }}
+            {{- if $r.diagnostic }}
+            # Such a broker refuses every client outside its pod, whatever routes to it.
+            - name: DIAGNOSTIC_POD_IP
+              valueFrom:
+                fieldRef: {fieldPath: status.podIP}
+            - {name: RIVVEN_SECURITY__IP_ALLOWLIST__ENABLED, value: "true"}
+            - {name: RIVVEN_SECURITY__IP_ALLOWLIST__CIDRS, value: "127.0.0.1,::1,$(DIAGNOSTIC_POD_IP)"}
             {{- end }}
           {{- with $v.extraEnvFrom }}
           envFrom: {{ toJson . }}
           {{- end }}
+          {{- if $r.diagnostic }}
+          # Without probes the pod is ready, so a rollout goes on. No service leads here, because each names its port.
+          {{- if $r.cluster }}
+          ports:
+            - {name: peers, containerPort: 9393}
+          {{- end }}
+          {{- else }}
           ports:
             - {name: kafka, containerPort: 9092}
             - {name: admin, containerPort: 9094}
@@ -79,6 +107,7 @@ spec:
             periodSeconds: 20
             timeoutSeconds: 10
             failureThreshold: 6
+          {{- end }}
           resources: {{ toJson $v.resources }}
           volumeMounts:
             - {name: data, mountPath: /var/lib/rivven}
