@@ -269,8 +269,8 @@ async def test_every_file_of_a_nodes_credentials_is_watched(nodes: Nodes, tmp_pa
     key_path.write_bytes(encrypted)
     password.write_text("open sesame")
     one = nodes.start(1, A, {**tls, "key_password": f"file:{password}"})
-    one.configure(A, B)
-    assert await reloaded() == []
+    one.configure(A, "short")
+    assert len(await reloaded()) == 1, "a refused file is watched too"
     secrets = (one.directory / name for name in ("secret", "accepted_secret"))
     assert set(watched_paths()) == {one.path, *secrets, *map(Path, tls.values()), password}
 
