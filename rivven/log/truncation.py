@@ -5,8 +5,8 @@ is the segment that has the offset, together with all later ones. The removed by
 in files that the broker never reads (`truncated_data`).
 
 Segments are removed from the newest to the oldest, each durably, so a crash at any moment leaves a prefix of
-the old log. Recovery then corrects epochs, producers, indexes, `partition-notes` and the resume point, with
-or without a crash in between.
+the old log. Recovery then corrects epochs, producers, indexes and `partition-notes`, with or without a crash
+in between.
 
 A fetch can send a file's cached pages without copying them. Pages that an unsent response or a socket still
 refers to are *shared*. Truncating and rewriting those would change the bytes that the consumer gets.
@@ -17,6 +17,7 @@ from __future__ import annotations
 import errno
 from typing import NamedTuple
 
+from rivven.log import resume_point
 from rivven.log.encryption_header import headers_from
 from rivven.log.files import FileCache, Files
 from rivven.log.partition_files import OpenedPartition, OpenPlan
@@ -74,6 +75,8 @@ def truncate_and_reopen(
     sockets. These must keep their bytes, so a copy replaces the file. Raises OSError and PartitionDamaged.
     """
     directory, first = plan.directory, tail[0]
+    # A crash may keep the zeros after a file's new end, but not its new size. A start must not skip them.
+    resume_point.discard_beyond(files, directory, point.end_offset)
     names = files.list(directory)
     remove_oldest(files, directory, names)
     for segment in reversed(tail):

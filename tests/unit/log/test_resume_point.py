@@ -2,6 +2,7 @@
 
 import errno
 import logging
+import random
 import struct
 from dataclasses import replace
 from itertools import product
@@ -196,6 +197,24 @@ def test_truncation_removes_a_resume_point_beyond_it(end, stays):
         b.run(b.log.replica_writer.truncate_to(end))
         assert b.files.exists(POINT) == stays
         assert b.log.usable().producers.get(7).last_offset == end - 1
+
+
+def test_power_cut_in_a_truncation_leaves_no_point_that_hides_its_torn_page():
+    end = BATCHES // 2
+    with broker() as b:
+        fill(b)
+        idle(b)
+        b.log.high_watermark = lambda: 0
+        b.files.faults.append(Fault("truncate", errno.EIO, SEGMENT))
+        with pytest.raises(StorageFailed):
+            b.run(b.log.replica_writer.truncate_to(end))
+    b.files.crash(random.Random(0))
+    # The zeros after the new end have reached the disk, but the new size has not.
+    content = bytearray(b.files.content(SEGMENT))
+    content[end * SIZE : end * SIZE + 100] = bytes(100)
+    b.files.put(SEGMENT, content)
+    with broker(b.files) as b:
+        assert b.log.log_end_offset == len(b.read_all()) == end
 
 
 def test_long_truncation_durably_removes_the_point_before_it_saves_its_progress(monkeypatch):
