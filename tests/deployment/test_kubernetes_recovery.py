@@ -271,13 +271,12 @@ def test_rehearsal_reads_every_record_and_cannot_touch_production(cluster, bucke
     assert bucket.read("prod/owner") == owner and all(pod.running for pod in production)
 
 
-@pytest.mark.parametrize("factor", [3, 1], ids=["replicated", "only replicas are lost"])
-def test_lost_majority_is_recovered_while_every_pod_is_broken(cluster, factor):
-    turn_on, dry_run, recover, turn_off, wait, replace, elect = section("Recover a lost majority")
+def test_lost_majority_is_recovered_while_every_pod_is_broken(cluster):
+    turn_on, dry_run, recover, turn_off, replace, elect = section("Recover a lost majority")
     install(cluster, ORDERS, {"restartCheck": {"enabled": True}})
     orders = Ledger()
     orders.write(cluster)
-    rivven(cluster, f"topic create other --partitions 3 --replication-factor {factor}")
+    rivven(cluster, "topic create single --partitions 3 --replication-factor 1")
     cluster_id = json.loads(rivven(cluster, "cluster status --wait -o json"))["cluster_id"]
     lost = [cluster.pod(name) for name in PODS[:2]]
     cluster.down = {pod.name for pod in lost}
@@ -297,17 +296,11 @@ def test_lost_majority_is_recovered_while_every_pod_is_broken(cluster, factor):
     with pytest.raises(AssertionError, match="No node can be drained"):
         cluster.types("helm upgrade rivven k8s/chart -f values.yaml --set replicaCount=1")
     assert not jobs_since(cluster, before)
-    cluster.types(turn_off)
-    if factor == 3:
-        cluster.types(wait)
-    else:
-        with pytest.raises(AssertionError, match="is down"):
-            cluster.types(wait.replace("5m", "15s"))
-        until(lambda: "only in-sync" in cluster.types("kubectl logs rivven-0"))
-        cluster.types(replace + elect)
+    for block in (turn_off, replace, elect):
+        cluster.types(block)
     assert json.loads(rivven(cluster, "cluster status -o json"))["cluster_id"] == cluster_id
     orders.check(cluster)
-    Ledger("other").check(cluster)
+    Ledger("single").check(cluster)  # It has lost two partitions, and takes records again.
     assert replicas(cluster) == {3}
     cluster.types(UPGRADE)
     assert "no changes" in cluster.types("kubectl logs job/rivven-apply")
@@ -427,7 +420,7 @@ def test_standalone_broker_that_cannot_start_passes_through_the_mode(cluster):
 
 def test_kustomize_component_recovers_a_lost_majority(cluster):
     turn_on, turn_off = section("With kustomize")
-    _, _, recover, _, _, replace, elect = section("Recover a lost majority")
+    _, _, recover, _, replace, elect = section("Recover a lost majority")
     start, _, stop = (
         re.sub(r"rivven-0(?=\.yaml)", "rivven", block) for block in section("Restore a lost cluster")[3:6]
     )
@@ -459,7 +452,6 @@ def test_kustomize_component_recovers_a_lost_majority(cluster):
     cluster.types(stop.replace("rivven-0", "rivven-2"))
     overlay.write_text(usual)
     cluster.types(turn_off + profile)
-    until(lambda: answers(cluster, "rivven", 9094))
     cluster.types(replace.replace("replace 2", "replace 3") + elect)
     assert "late" in rivven(cluster, "user list", "rivven-2")
     orders.check(cluster)

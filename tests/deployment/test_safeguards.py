@@ -16,12 +16,12 @@ from rivven.config.load import load
 from tests.deployment.chart_sites import INSTALL, PAGE, ChartSite
 from tests.deployment.pods import stop
 from tests.deployment.programs import run
-from tests.deployment.sites import FIRST_START, OVERLAY, PROFILE, WITHOUT_SAFEGUARDS, Site, section
+from tests.deployment.sites import FIRST_START, OPERATE, OVERLAY, PROFILE, WITHOUT_SAFEGUARDS, Site, section
 from tests.shipped.command import RIVVEN, execute
 
 pytestmark = [pytest.mark.interop, pytest.mark.timeout(900)]  # The first run may install Helm.
 
-_, SAVE_TRAILS, SHRINK = section("Grow and shrink", PAGE)
+_, _, SAVE_TRAILS, SHRINK = section("Grow and shrink", PAGE)
 
 NOT_COMPARED = {
     # Paths and addresses.
@@ -270,7 +270,7 @@ def pods_whose_claims_are_deleted():
 def test_helm_guide_names_the_nodes_whose_claims_it_deletes(tmp_path):
     site = ChartSite(tmp_path, replicaCount=5)
     site.apply()
-    [remaining] = re.findall(r"replicaCount=(\d+)", SHRINK)
+    [remaining] = re.findall(r"set `replicaCount: (\d+)` in", (OPERATE / PAGE).read_text())
     assert pods_whose_claims_are_deleted() == set(list(site.pods)[int(remaining) :])
     deleted = {config_of(site, name).node.id for name in pods_whose_claims_are_deleted()}
     assert deleted and {int(node) for node in re.findall(r"--node (\d+)", SAVE_TRAILS)} == deleted
