@@ -336,7 +336,7 @@ def test_one_log_is_repaired_while_the_other_brokers_serve(cluster):
     single.check(cluster)
     orders.check(cluster)
     strategy = cluster.plane.request("GET", "statefulsets/rivven")["spec"]["updateStrategy"]
-    assert strategy["type"] == "RollingUpdate"
+    assert strategy == {"type": "RollingUpdate", "rollingUpdate": {"partition": 0}}, "as Kubernetes made it"
 
 
 def test_upgrades_roll_over_three_broken_pods_and_over_one(cluster):
