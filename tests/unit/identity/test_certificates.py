@@ -102,6 +102,13 @@ def test_read_certificate_returns_names_serial_fingerprint_and_expiry(shop: Clie
     assert read_credential(shop.der) == found.credential
 
 
+def test_short_serial_number_has_no_leading_zero_so_that_its_revocation_matches(
+    authority: ClientAuthority, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(x509, "random_serial_number", lambda: 10)
+    assert read_credential(authority.issue("early").der).serial == "a"
+
+
 def test_read_certificate_returns_every_name(authority: ClientAuthority) -> None:
     names = read_certificate(authority.issue("a", "b", dns=["c", "d"], uris=["urn:e", "urn:f"]).der).names
     assert (names.common_names, names.dns_names, names.uris) == (("a", "b"), ("c", "d"), ("urn:e", "urn:f"))

@@ -309,6 +309,14 @@ class TestReauthentication:
         assert isinstance(step, Rejected)
         assert step.code is ErrorCode.SASL_AUTHENTICATION_FAILED
         assert sasl.state is SaslState.FAILED
+        assert not sasl.permits(ApiKey.METADATA), "the session before it ends too"
+
+    def test_reauthentication_with_another_mechanism_of_the_same_family_fails(self) -> None:
+        mechanisms = dict.fromkeys(("SCRAM-SHA-512", "SCRAM-SHA-256"), spoken)
+        sasl = SaslExchange(list(mechanisms), mechanisms, CONTEXT, NoUsers(), bytes, max_reauth_ms=60_000)
+        for mechanism, outcome in zip(mechanisms, (Authenticated, Rejected), strict=True):
+            assert sasl.handshake(mechanism, 1_000)[0] is ErrorCode.NONE
+            assert isinstance(sasl.authenticate(b"alice", 1_000), outcome)
 
     def test_reauthentication_with_a_mechanism_that_is_not_offered_fails(self) -> None:
         sasl = logged_in(max_reauth_ms=60_000)

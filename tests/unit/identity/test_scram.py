@@ -76,7 +76,7 @@ def log_in(
 
 
 @pytest.mark.parametrize("mechanism", list(ScramMechanism))
-@pytest.mark.parametrize("user", ["alice", "a,b=c", "urn:x:y", "Ünï", "*"])
+@pytest.mark.parametrize("user", ["alice", "a,b=c", "urn:x:y", "Ünï", "*", " a "])
 def test_scram_with_the_right_password_authenticates_both_sides(mechanism: ScramMechanism, user: str) -> None:
     directory = Directory((user, verifier(mechanism)))
     step = log_in(conversation(directory, mechanism), user, PASSWORD, mechanism)

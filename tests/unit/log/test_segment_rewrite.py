@@ -102,6 +102,20 @@ def test_segment_writer_resumes_where_another_one_ended(files: CrashFiles) -> No
     assert read(files, SourceSegment(0, 9, "/d/s", position, KEY)) == content
 
 
+def test_resumed_segment_gets_no_second_header_when_a_part_is_as_long_as_all_before_it(
+    files: CrashFiles,
+) -> None:
+    sizes = (100, 100 + SEGMENT_HEADER_BYTES, 100)
+    content = [bytes(build_batch([Record(n, 0, b"k", bytes(size), [])])) for n, size in enumerate(sizes)]
+    source, at = write(files, content[:1]), positions_of(content, HEADER)
+    assert at[2] == 2 * at[1]
+    seal = target_cipher(Target("/d/s", HEADER.encode(), KEY))
+    writer = segment_rewrite.SegmentWriter(files.open("/d/s", "write"), seal, source.size_bytes)
+    for batch in content[1:]:
+        writer.add(memoryview(batch))
+    assert read(files, replace(source, size_bytes=writer.finish())) == content
+
+
 @plain_and_sealed
 def test_segment_reader_returns_the_same_batches_with_small_read_windows(
     files: CrashFiles, monkeypatch: pytest.MonkeyPatch, header: SegmentHeader | None

@@ -25,6 +25,7 @@ from rivven.cluster.peer_interfaces import Buffers, Call, Incompatible, Unanswer
 from rivven.config.load import load
 from rivven.config.value_types import parse_address
 from rivven.core.credential_expiries import ExpiryList
+from rivven.core.private_files import write_private
 from rivven.core.start_failures import ExitCode, StartFailed
 from rivven.core.tasks import Tasks
 from rivven.core.watched_files import WatchedFiles, check_all, reload_all, watched_paths
@@ -137,6 +138,18 @@ async def test_each_step_of_a_cluster_secret_rotation_and_of_its_rollback_applie
     assert await nodes.start(2, B).ask(1) == b"ping"
     with pytest.raises(Incompatible):
         await nodes.start(3, A).ask(1)
+
+
+@pytest.mark.usefixtures("on_request")
+async def test_cluster_secret_in_use_cannot_be_dropped_in_favor_of_one_that_is_only_accepted(
+    nodes: Nodes,
+) -> None:
+    one = nodes.start(1)
+    one.configure(A, B)
+    assert await reloaded() == []
+    one.configure(B)
+    assert len(await reloaded()) == 1
+    assert one.links.secret_ids == (Secret(A).id, Secret(B).id)
 
 
 async def test_peer_cannot_keep_a_connection_made_with_the_old_cluster_secret(
@@ -377,6 +390,20 @@ async def test_connection_is_retired_when_an_authority_is_dropped_but_not_by_a_r
         assert await reloaded() == []
         end.send(b"ping", REQUEST, Call.SUBMIT)
         assert (await end.frame())[0] == first_frame
+
+
+@pytest.mark.usefixtures("on_request")
+async def test_dropping_an_authority_applies_although_the_nodes_own_certificate_stays(
+    nodes: Nodes, tmp_path: Path
+) -> None:
+    root, other = authorities.Authority("old"), authorities.Authority("new")
+    tls = files_of(tmp_path, 2, [other, root])
+    two = nodes.start(2, A, tls)
+    end = await logged_in(nodes, two, credentials(1, A, files_of(tmp_path, 1, [root, other])))
+    write_private(Path(tls["ca_path"]), other.pem)
+    assert await reloaded() == []
+    end.send(b"ping", REQUEST, Call.SUBMIT)
+    assert (await end.frame())[0] == RETIRE
 
 
 @pytest.mark.parametrize("first_to_end", ["leaf", "issuer"])

@@ -29,7 +29,7 @@ def assert_finds_exactly(index, rules, kind, principals):
     own = [rule for rule in of_type if rule.principal in (*principals, "User:*") and rule.host in (HOST, "*")]
     assert Counter(index.of_type(principals, HOST, kind)) == Counter(own)
     assert index.covers_all(kind) is any(is_about(rule, "other") for rule in of_type)
-    for name in ("a", "ab", "abcdefghi", "b", "ba", "A", "*"):
+    for name in ("a", "a ", "ab", "abcdefghi", "b", "ba", "A", "*"):
         found = index.matching(principals, HOST, kind, name)
         assert Counter(found) == Counter(rule for rule in own if is_about(rule, name))
         assert index.covers(kind, name) is any(is_about(rule, name) for rule in of_type)

@@ -267,7 +267,8 @@ def test_cached_decision_answers_no_other_operation_type_or_name() -> None:
 
     chain = new_chain({"it": Repeating()}, stamp=tuple)
     operations = [operation for operation in Operation if operation is not Operation.ERASE]
-    for parts in product(operations, ResourceType, ("orders", "Orders")):
+    longest = "t" * NAME_CHARACTERS_KEPT
+    for parts in product(operations, ResourceType, ("orders", "Orders", longest, f"{longest}2")):
         action = Action(*parts)
         assert chain.decide(ALICE, action).reason == repr(action)
 
@@ -393,6 +394,15 @@ def test_authorizer_chain_cache_is_bounded(monkeypatch: pytest.MonkeyPatch) -> N
     for number in range(200):
         chain.decide(ALICE, ORDERS._replace(resource_name=f"t{number}"))
         assert sum(map(len, chain._known.values())) <= 50
+
+
+def test_chain_decides_alike_if_a_shared_limit_empties_its_cache_in_the_middle_of_a_decision() -> None:
+    engine = Steady()
+    chain = new_chain({"it": engine}, stamp=tuple)
+    chain.remembering = AuthorizerChain.forget_all
+    assert chain.decide(ALICE, ORDERS).allowed
+    assert chain.decide(ALICE, ORDERS).allowed
+    assert len(engine.asked) == 2
 
 
 def test_caller_that_invents_names_evicts_only_its_own_decisions(monkeypatch: pytest.MonkeyPatch) -> None:

@@ -77,6 +77,15 @@ def test_suspended_role_of_the_owners_group_keeps_its_denials(chain, store, role
     assert not is_allowed(chain, replace(ANN, owner_groups=(("staff",), ("agency",))))
 
 
+@pytest.mark.parametrize(("suspended", "owners_group"), [("temps", "agency"), ("consumer", "temps")])
+def test_suspended_role_and_the_owners_groups_each_deny_beside_the_other(
+    chain, store, roles, suspended, owners_group
+):
+    store.bind(suspended, "Group:staff")
+    roles.suspend(frozenset({(suspended, "Group:staff")}))
+    assert not is_allowed(chain, replace(ANN, owner_groups=((owners_group,),)))
+
+
 def test_suspended_role_loses_its_grants(chain, roles):
     assert is_allowed(chain, ANN)
     roles.suspend(frozenset({("producer", "User:ann")}))

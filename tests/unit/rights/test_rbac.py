@@ -316,6 +316,13 @@ def test_token_scope_lets_through_what_any_of_its_entries_does() -> None:
             assert ceiling.permits_any(scope, *action[:2]).allowed is (entry in scope), scope
 
 
+def test_token_scopes_that_differ_only_in_case_are_about_different_topics() -> None:
+    ceiling, names = ScopeCeiling(directory_of()), ("orders", "Orders")
+    for named, asked in permutations(names):
+        assert ceiling.permits((f"topic:{named}:produce",), Action(WRITE, TOPIC, named)).allowed
+        assert not ceiling.permits((f"topic:{named}:produce",), Action(WRITE, TOPIC, asked)).allowed
+
+
 def test_token_scope_with_one_invalid_entry_allows_nothing() -> None:
     ceiling, scope = ScopeCeiling(directory_of()), ("topic:t:produce", "nonsense")
     for decision in (

@@ -381,14 +381,20 @@ def test_token_older_than_its_local_owner_is_limited_by_all_its_groups_and_gains
     assert (found.groups, found.owner_groups) == ((), (("interns", "temps"),))
     store.change(new, owner_groups=OwnerGroups(("a",), ("a",), NOW))
     assert store.authentication.owner_groups(store.tokens[new.token_id]) == (("interns", "temps"), ("a",))
+    store.change(new, owner_groups=OwnerGroups(("a",), ("b",), NOW))
+    assert store.authentication.owner_groups(store.tokens[new.token_id])[1:] == (("a",), ("b",))
 
 
 @pytest.mark.parametrize(
     "owned", [{}, {"owner": CAROL, "local_owner": False, "owner_groups": OwnerGroups(("a",), ("b",), NOW)}]
 )
-def test_subject_for_a_token_has_the_rights_of_a_login_with_it(store: Store, owned: dict) -> None:
-    new = store.make(scope=("topic:orders:produce",), **owned)
+@pytest.mark.parametrize("scope", [None, (), ("topic:orders:produce", "role:consumer")])
+def test_subject_for_a_token_has_the_rights_of_a_login_with_it(
+    store: Store, owned: dict, scope: tuple[str, ...] | None
+) -> None:
+    new = store.make(scope=scope, **owned)
     found = store.accepted(new.text)
+    assert found.scope == scope, "an empty scope allows nothing, and is not the same as none"
     owner = Subject(found.principal, "10.1.2.3", groups=("admins",))
     assert store.authentication.subject_for_token(store.tokens[new.token_id], owner) == Subject(
         found.principal,

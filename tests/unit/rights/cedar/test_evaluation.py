@@ -190,6 +190,12 @@ def test_cedar_knows_each_group_role_and_scope_entry_and_the_tenant_of_a_user(
     assert NOBODY.tenants == ()
 
 
+def test_cedar_tells_a_token_with_an_empty_scope_from_a_login_without_one() -> None:
+    evaluator = evaluator_of(x="permit(principal, action, resource) unless { principal has scope };")
+    assert reading(evaluator, NOBODY).permitted
+    assert not reading(evaluator, Asker("u", (), (), (), {})).permitted
+
+
 def test_cedar_cluster_is_in_no_tenant_but_a_data_rule_is() -> None:
     evaluator = evaluator_of(x='permit(principal, action, resource) when { resource in Tenant::"acme" };')
     asker = Asker("u", (), (), None, {}, "acme")
