@@ -68,10 +68,23 @@ def test_first_two_nodes_wait_for_the_third_but_not_for_the_fourth_and_not_after
     cluster.until(lambda: is_synced(cluster[1]) and is_synced(cluster[3]), "three nodes")
 
 
-def test_new_cluster_of_one_waits_for_nobody(empty_cluster):
+def test_new_cluster_of_one_waits_for_nobody_even_if_it_is_listed_twice(empty_cluster):
     cluster = empty_cluster(1)
+    cluster.change(1, join=[cluster.sections[1]["listener"]["bind"]] * 2)
     cluster.start(1)
     cluster.until(lambda: is_synced(cluster[1]), "the only node")
+
+
+def test_founder_is_ready_alone_if_the_others_need_approval(empty_cluster):
+    """On Kubernetes, `rivven cluster admit` reaches only a pod that is ready."""
+    cluster = empty_cluster(3)
+    for key in cluster.nodes:
+        cluster.change(key, enrolment="approve")
+    cluster[2].spawn()
+    cluster[3].spawn()
+    cluster.start(1)
+    cluster.until(lambda: is_synced(cluster[1]), "the founder")
+    assert len(cluster.metadata(1).brokers) == 1
 
 
 def test_founder_that_brings_data_serves_it_alone(tmp_path):
