@@ -91,7 +91,7 @@ listeners:
 service:
   type: ""
   annotations: {}
-  sessionAffinity: "" # ClientIP in a cluster, because a login to the console holds on one node only. None turns it off.
+  sessionAffinity: "" # ClientIP in a cluster, unless the type is LoadBalancer: a login to the console holds on one node only. None turns it off.
 networkPolicy:
   enabled: true
   dnsServers: [] # Where port 53 may be reached, as the `to` of an egress rule. By default on any host.

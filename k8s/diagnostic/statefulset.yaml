@@ -19,10 +19,13 @@ spec:
           args: ["trap exit TERM; sleep infinity & wait"]
           # Such a broker refuses every client outside its pod, whatever routes to it.
           env:
+            - name: DIAGNOSTIC_POD_IP
+              valueFrom:
+                fieldRef: {fieldPath: status.podIP}
             - name: RIVVEN_SECURITY__IP_ALLOWLIST__ENABLED
               value: "true"
             - name: RIVVEN_SECURITY__IP_ALLOWLIST__CIDRS
-              value: 127.0.0.1,::1
+              value: 127.0.0.1,::1,$(DIAGNOSTIC_POD_IP)
           # Without probes the pod is ready, so a rollout goes on. No service leads here, because each names its port.
           ports:
             - {containerPort: 9092, $patch: delete}

@@ -116,6 +116,8 @@ class Release:
                 key = path.removeprefix("jsonpath={.data.").rstrip("}").replace("\\", "")
                 (self.directory / file).touch(0o600)
                 (self.directory / file).write_text(self.data[name][key])
+            case ["kubectl", "wait", "--for=delete", *pods, _timeout]:
+                assert not {f"pod/rivven-{number}" for number in range(len(self.pods))} & set(pods)
             case ["kubectl", "delete", "pvc", *claims]:
                 for claim in claims:
                     shutil.rmtree(self.directory / claim)

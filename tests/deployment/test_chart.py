@@ -823,7 +823,11 @@ def test_helm_chart_accepts_client_certificates_that_the_admin_api_does_not_requ
 
 
 def test_helm_chart_keeps_a_browser_on_one_node_and_lets_a_start_take_longer():
-    assert render(**EVERYTHING)["Service/rivven"]["spec"]["sessionAffinity"] == "ClientIP"
+    def affinity(**service):
+        return render(replicaCount=3, service=service)["Service/rivven"]["spec"].get("sessionAffinity")
+
+    assert affinity() == affinity(type="LoadBalancer", sessionAffinity="ClientIP") == "ClientIP"
+    assert affinity(type="LoadBalancer") is None
     probe = {"periodSeconds": 10, "failureThreshold": 2_000_000}
     made = render(replicaCount=3, service={"sessionAffinity": "None"}, startupProbe=probe)
     assert made["Service/rivven"]["spec"]["sessionAffinity"] == "None"

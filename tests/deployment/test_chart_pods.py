@@ -179,9 +179,9 @@ def test_helm_cluster_grows_from_three_to_five_nodes_rolls_and_shrinks(three):
             three.types(SHRINK)
         assert not any(node["draining"] for node in status(three, 5)["nodes"])
 
-        shrink, delete_claims = SHRINK.splitlines()
+        shrink, wait, delete_claims = SHRINK.splitlines()
         three.change_values("replicaCount: 3")
-        three.types(shrink)
+        three.types(f"{shrink}\n{wait}")
         assert len(three.pods) == 3 and all(node["voter"] for node in status(three, 3)["nodes"])
 
     three.write_values(VALUES, EXTERNAL, "{podLabels: {rolled: once}, replicaCount: 4}")

@@ -148,6 +148,11 @@ def test_diagnostic_component_makes_the_pods_of_the_charts_diagnostic_mode(tmp_p
     )
     [container], [charts_container] = own["spec"]["containers"], charts["spec"]["containers"]
     assert not container.pop("ports", None)
+    # The pod's own name also leads to its address. A variable must come before its use.
+    allowlist, charts_allowlist = (
+        [each for each in one["env"] if "_IP" in each["name"]] for one in (container, charts_container)
+    )
+    assert allowlist == charts_allowlist and len(allowlist) == 3
     assert container | {"env": None} == charts_container | {"env": None}
 
 

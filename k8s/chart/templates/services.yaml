@@ -13,8 +13,9 @@ spec:
   {{- with .Values.service.type }}
   type: {{ . }}
   {{- end }}
-  {{- /* Only the node that has made a console's session knows it. */}}
-  {{- with .Values.service.sessionAffinity | default (ternary "ClientIP" "" $r.cluster) }}
+  {{- /* Only the node that has made a console's session knows it. But some clouds refuse a load balancer with affinity. */}}
+  {{- $sticky := and $r.cluster (ne (toString .Values.service.type) "LoadBalancer") }}
+  {{- with .Values.service.sessionAffinity | default (ternary "ClientIP" "" $sticky) }}
   sessionAffinity: {{ . }}
   {{- end }}
   selector: {{ toJson $r.serviceSelector }}
