@@ -67,12 +67,13 @@ class ChartSite(Site):
                 self._kubectl(words[1:])
 
     def _run_in_shell(self, script):
-        """The shell's `kubectl` knows only `exec POD -- COMMAND`, and how to list the pods' names."""
+        """The shell's `kubectl` knows only `exec POD -- COMMAND`, the pods' names and a claim's id."""
         ways = [
             f'"exec {name} --") shift 3; {shlex.join(map(str, pod.inside([])))} "$@";;'
             for name, pod in self.pods.items()
         ]
         ways.append(f'"get pods -l") echo {" ".join(self.pods)};;')
+        ways.append('"get pvc keys-"*) printf uid;;')
         kubectl = f'kubectl() {{ case "$1 $2 $3" in {" ".join(ways)} *) return 127;; esac; }}'
         environment = os.environ | {"PATH": f"{RIVVEN.parent}:{os.environ['PATH']}"}
         run("sh", "-ec", f"{kubectl}\n{script}", cwd=self.directory, env=environment, timeout=200)

@@ -102,7 +102,7 @@ class Release:
         return printed
 
     def _type(self, line):
-        match shlex.split(line):
+        match shlex.split(re.sub(r"^\(umask 077; (.*)\)$", r"\1", line)):
             case ["helm", "install" | "upgrade", "rivven", chart, *options]:
                 options += ["--is-upgrade"] if self.manifests else []
                 self.apply(

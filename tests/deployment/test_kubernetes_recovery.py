@@ -32,7 +32,7 @@ VALUES, INSTALL, CREDENTIALS = section("Install with Helm", "kubernetes.md")
 [SAVE_KEYRINGS] = section("Keys and backups", "kubernetes.md")
 [UPGRADE] = section("Upgrade", "kubernetes.md")
 [REPAIRING_UPGRADE] = section("Upgrade while pods are down", "kubernetes.md")
-BUCKET_SECRET, BUCKET_VALUES, SAVE_SECRETS = section("Back up to a bucket")
+BUCKET_SECRET, BUCKET_VALUES, SAVE_SECRETS, SAVE_CERTIFICATE = section("Back up to a bucket")
 
 ORDERS = {"apply": {"resources": {"topics": [{"name": "orders", "partitions": 3}]}}}
 OUTSIDE = {"listeners": {"external": {"type": "NodePort", "addresses": ["kafka.example.com"]}}}
@@ -174,7 +174,7 @@ def objects(bucket):
 
 
 def test_lost_kubernetes_cluster_is_restored_from_what_the_guide_keeps(network, bucket, tmp_path):
-    first, dry_run, restore, start, repeat, stop, turn_off = section("Restore a lost cluster")
+    first, dry_run, restore, start, repeat, check, stop, turn_off = section("Restore a lost cluster")
     orders, people = Ledger(), Ledger("people")
     with kubernetes(network, tmp_path / "old", tmp_path / "old-desk") as old:
         install_with_backup(old, bucket)
@@ -189,11 +189,7 @@ def test_lost_kubernetes_cluster_is_restored_from_what_the_guide_keeps(network, 
         backup = objects(bucket)
         order = re.search(r"order (\w{32})", rivven(old, "erase people --key 4711 --yes"))[1]
         rivven(old, f"erase describe {order} --wait")
-        rivven(old, f"erase certificate {order} /tmp/erased.json")
-        old.types(
-            "mkdir certificates; kubectl exec rivven-0 -- cat /tmp/erased.json > certificates/erased.json"
-        )
-        rivven(old, "erase export-public-key > erasure.pub")
+        old.types(SAVE_CERTIFICATE.replace("ORDER", order))
         rivven(old, "user delete mallory --yes")
     # The erasure and the deletion have not reached the backup.
     for key in bucket.keys("prod/"):
@@ -206,6 +202,9 @@ def test_lost_kubernetes_cluster_is_restored_from_what_the_guide_keeps(network, 
     desk.mkdir()
     kept = ["values.yaml", "secrets.yaml", "keyrings", "certificates", "erasure.pub"]
     run("cp", "-a", *kept, "ca.crt", "admin.password", desk, cwd=old.desk)  # The clients have the last two.
+    values = yaml.safe_load((desk / "values.yaml").read_text())
+    del values["config"]["broker"]["erasure.wait.ms"]  # The new cluster has the default of a day.
+    (desk / "values.yaml").write_text(yaml.safe_dump(values))
     for folder in (old.directory, old.desk):
         shutil.rmtree(folder)
     with kubernetes(network, tmp_path / "new", desk) as new:
@@ -213,24 +212,27 @@ def test_lost_kubernetes_cluster_is_restored_from_what_the_guide_keeps(network, 
         new.types(f"{create_secrets}\n{INSTALL}")
         until(lambda: "foreign_prefix" in rivven(new, "remote status -o json"))
         Ledger().write(new)
+        new.types(SAVE_KEYRINGS)  # A scheduled job would, and must not replace the saved ones.
         new.types("helm uninstall rivven --wait\nkubectl delete pvc --all")
         assert objects(bucket) == backup, "an empty cluster takes over nothing"
 
         before = len(new.started)
-        for block in (install_in_the_mode, dry_run, restore, start):
+        for block in (install_in_the_mode, dry_run, restore, start, start):
             new.types(block.replace("3 topics", "... topics"))
         assert "mallory" in rivven(new, "user list")
         assert "forgotten" in rivven(new, "consume people --from-beginning --exit-at-end")
         assert_no_route(new, *PODS)
         assert not any(answers(new, new.pod("rivven-0").address, port) for port in (9092, 9094, 9095))
         new.types(repeat)
+        until(lambda: re.search(r"\.json +- +0 +0 +0 +1 +0\n", new.types(check)))
+        assert "forgotten" not in rivven(new, "consume people --from-beginning --exit-at-end")
         new.types(stop)
         assert not jobs_since(new, before)
         new.types(turn_off)
         assert jobs_since(new, before) == {"rivven-check"}
         assert all(answers(new, new.pod("rivven-0").address, port) for port in (9092, 9094, 9095))
         assert "mallory" not in rivven(new, "user list")
-        until(lambda: "forgotten" not in rivven(new, "consume people --from-beginning --exit-at-end"), 200)
+        until(lambda: json.loads(rivven(new, "erase list -o json"))[0]["state"] == "complete", 200)
         orders.check(new)
         people.check(new)
         assert replicas(new) == {3}
@@ -421,8 +423,8 @@ def test_standalone_broker_that_cannot_start_passes_through_the_mode(cluster):
 def test_kustomize_component_recovers_a_lost_majority(cluster):
     turn_on, turn_off = section("With kustomize")
     _, _, recover, _, replace, elect = section("Recover a lost majority")
-    start, _, stop = (
-        re.sub(r"rivven-0(?=\.yaml)", "rivven", block) for block in section("Restore a lost cluster")[3:6]
+    start, _, _, stop = (
+        re.sub(r"rivven-0(?=\.yaml)", "rivven", block) for block in section("Restore a lost cluster")[3:7]
     )
     overlay = cluster.desk / "site/kustomization.yaml"
     overlay.parent.mkdir()

@@ -205,7 +205,7 @@ def test_pods_of_the_helm_guide_store_no_plaintext_create_no_mistyped_topic_and_
         site.types(INSTALL)
         site.types(*section("Keys and backups", PAGE))
         for name in site.pods:
-            saved = tmp_path / f"keyrings/{name}/keyring"
+            saved = tmp_path / f"keyrings/{name}-uid/keyring"
             assert saved.read_bytes() == (tmp_path / f"keys-{name}/keys/keyring").read_bytes()
             assert saved.stat().st_mode & 0o077 == 0
         check_safeguards(site.pods["rivven-0"])
