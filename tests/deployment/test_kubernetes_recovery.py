@@ -37,6 +37,11 @@ BUCKET_SECRET, BUCKET_VALUES, SAVE_SECRETS, SAVE_CERTIFICATE = section("Back up 
 ORDERS = {"apply": {"resources": {"topics": [{"name": "orders", "partitions": 3}]}}}
 OUTSIDE = {"listeners": {"external": {"type": "NodePort", "addresses": ["kafka.example.com"]}}}
 PODS = ["rivven-0", "rivven-1", "rivven-2"]
+ERASED_TOPICS = {
+    "people": "",
+    "readings": "--set remote.storage.enable=true",
+    "profiles": "--set cleanup.policy=compact --set delete.retention.ms=0",
+}
 
 CLIENT = """
 import json, sys
@@ -44,7 +49,7 @@ from confluent_kafka import OFFSET_BEGINNING, Consumer, Producer, TopicPartition
 settings, topic, values = json.loads(sys.argv[1]), sys.argv[2], sys.argv[3:]
 def note(error, record):
     assert not error, error
-    print(record.partition(), record.offset(), record.value().decode())
+    print(record.partition(), record.offset(), (record.value() or b"").decode())
 if values:
     producer = Producer(settings | {"enable.idempotence": True})
     partitions = len(producer.list_topics(topic, 60).topics[topic].partitions)
@@ -69,7 +74,7 @@ class Ledger:
     def __init__(self, topic="orders", **settings):
         self.topic, self.settings, self.records = topic, settings, []
 
-    def _ask(self, cluster, *values):
+    def ask(self, cluster, *values):
         settings = {
             "bootstrap.servers": "rivven:9092",
             "security.protocol": "SASL_SSL",
@@ -82,12 +87,12 @@ class Ledger:
         return run(*cluster.client(*command), cwd=cluster.desk, timeout=200).splitlines()
 
     def write(self, cluster, count=60):
-        self.records += self._ask(cluster, *(f"record-{len(self.records) + n}" for n in range(count)))
+        self.records += self.ask(cluster, *(f"record-{len(self.records) + n}" for n in range(count)))
 
     def check(self, cluster):
         """The cluster takes more, and has every record at its offset."""
         self.write(cluster)
-        assert sorted(self._ask(cluster)) == sorted(self.records)
+        assert sorted(self.ask(cluster)) == sorted(self.records)
 
 
 def merged(base, more):
@@ -173,23 +178,58 @@ def objects(bucket):
     return {key: bucket.read(key) for key in bucket.keys("prod/") if "/probe/" not in key}
 
 
+def erase(cluster, topics):
+    """Erases the key 4711, and saves the certificate as the guide does."""
+    order = re.search(r"order (\w{32})", rivven(cluster, f"erase {topics} --key 4711 --yes"))[1]
+    if "profiles" in topics:
+        until(lambda: rivven(cluster, f"erase tombstones {order} --yes; echo $?").endswith("\n0\n"))
+        # Compaction removes a tombstone only once another record follows it.
+        until(lambda: rivven(cluster, "produce profiles --key 1 kept") and is_complete(cluster, order), 200)
+    until(lambda: is_complete(cluster, order), 200)
+    cluster.types(SAVE_CERTIFICATE.replace("ORDER", order))
+    return order
+
+
+def is_complete(cluster, order):
+    return json.loads(rivven(cluster, f"erase describe {order} -o json"))["state"] == "complete"
+
+
+def ordered(cluster, block):
+    """The column `ORDERED` of the block's dry run, by the certificates' names."""
+    return dict(re.findall(r"(\w{32})\.json +- +0 +0 +(\d+) +\d+ +0\n", cluster.types(block)))
+
+
+def read_as_application(cluster, topic):
+    """The values that a user with the right to consume gets."""
+    lines = Ledger(topic, **{"sasl.username": "reader"}).ask(cluster)
+    return {value for line in lines for value in line.split()[2:]}
+
+
 def test_lost_kubernetes_cluster_is_restored_from_what_the_guide_keeps(network, bucket, tmp_path):
-    first, dry_run, restore, start, repeat, check, stop, turn_off = section("Restore a lost cluster")
+    first, dry_run, restore, start, repeat, check, close, stop, turn_off, finish, reopen = section(
+        "Restore a lost cluster"
+    )
     orders, people = Ledger(), Ledger("people")
     with kubernetes(network, tmp_path / "old", tmp_path / "old-desk") as old:
         install_with_backup(old, bucket)
-        rivven(old, "topic create people --set erasure.enable=true")
-        rights = "--permission topic:people:erase --permission topic:people:consume"
+        for topic, settings in ERASED_TOPICS.items():
+            rivven(old, f"topic create {topic} --set erasure.enable=true {settings}")
+            rivven(old, f"produce {topic} --key 4711 forgotten")
+            rivven(old, f"produce {topic} --key 1 kept")
+        rights = "--permission 'topic:*:erase' --permission 'topic:*:consume'"
         rivven(old, f"role create erasers {rights} --grant user:admin")
+        old.types("kubectl exec -i rivven-0 -- rivven user create reader --password-file - < admin.password")
+        rights = "--permission 'topic:*:consume' --permission 'group:*:join'"
+        rivven(old, f"role create readers {rights} --grant user:reader")
         rivven(old, "user create mallory --generate")
-        rivven(old, "produce people --key 4711 forgotten")
         orders.write(old)
+        people.records.append("0 1 kept")
         people.write(old)
         wait_for_backup(old)
         backup = objects(bucket)
-        order = re.search(r"order (\w{32})", rivven(old, "erase people --key 4711 --yes"))[1]
-        rivven(old, f"erase describe {order} --wait")
-        old.types(SAVE_CERTIFICATE.replace("ORDER", order))
+        plain, late = erase(old, "people"), erase(old, "readings profiles")
+        with pytest.raises(AssertionError, match="no such order"):  # It leaves no file that stops `reapply`.
+            old.types(SAVE_CERTIFICATE.replace("ORDER", "0" * 32))
         rivven(old, "user delete mallory --yes")
     # The erasure and the deletion have not reached the backup.
     for key in bucket.keys("prod/"):
@@ -224,15 +264,28 @@ def test_lost_kubernetes_cluster_is_restored_from_what_the_guide_keeps(network, 
         assert_no_route(new, *PODS)
         assert not any(answers(new, new.pod("rivven-0").address, port) for port in (9092, 9094, 9095))
         new.types(repeat)
-        until(lambda: re.search(r"\.json +- +0 +0 +0 +1 +0\n", new.types(check)))
+        until(lambda: ordered(new, check) == {plain: "0", late: "2"})
         assert "forgotten" not in rivven(new, "consume people --from-beginning --exit-at-end")
+        for topic in ("readings", "profiles"):
+            assert "forgotten" in rivven(new, f"consume {topic} --from-beginning --exit-at-end")
+        new.types(close + close.replace("readings", "profiles"))
         new.types(stop)
         assert not jobs_since(new, before)
         new.types(turn_off)
         assert jobs_since(new, before) == {"rivven-check"}
         assert all(answers(new, new.pod("rivven-0").address, port) for port in (9092, 9094, 9095))
         assert "mallory" not in rivven(new, "user list")
-        until(lambda: json.loads(rivven(new, "erase list -o json"))[0]["state"] == "complete", 200)
+        assert "kept" in read_as_application(new, "people")
+        assert not read_as_application(new, "readings") and not read_as_application(new, "profiles")
+        placed = {len(each["topics"]): each["id"] for each in json.loads(rivven(new, "erase list -o json"))}
+        until(lambda: ordered(new, finish.replace("ORDER", placed[2])) == {plain: "0", late: "0"}, 200)
+        new.types(reopen + reopen.replace("readings", "profiles"))
+        for topic in ERASED_TOPICS:
+            assert read_as_application(new, topic) & {"kept", "forgotten"} == {"kept"}
+        # The certificates of both clusters verify with what the guide has saved.
+        until(lambda: is_complete(new, placed[1]), 200)
+        new.types(SAVE_CERTIFICATE.replace("ORDER", placed[1]))
+        assert len(ordered(new, finish.partition("\n")[2])) == 3
         orders.check(new)
         people.check(new)
         assert replicas(new) == {3}
@@ -423,8 +476,8 @@ def test_standalone_broker_that_cannot_start_passes_through_the_mode(cluster):
 def test_kustomize_component_recovers_a_lost_majority(cluster):
     turn_on, turn_off = section("With kustomize")
     _, _, recover, _, replace, elect = section("Recover a lost majority")
-    start, _, _, stop = (
-        re.sub(r"rivven-0(?=\.yaml)", "rivven", block) for block in section("Restore a lost cluster")[3:7]
+    start, *_, stop = (
+        re.sub(r"rivven-0(?=\.yaml)", "rivven", block) for block in section("Restore a lost cluster")[3:8]
     )
     overlay = cluster.desk / "site/kustomization.yaml"
     overlay.parent.mkdir()
