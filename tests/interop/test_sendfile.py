@@ -101,10 +101,14 @@ def stalled(connection, topic):
 
 
 def test_librdkafka_gets_cached_pages_by_sendfile_and_others_by_reads(broker, admin, topic):
-    before, fetched = of_the_loop(broker, "wchar"), broker.metric("rivven_fetched_bytes_total")
-    assert consumed(broker.connection(PLAIN), topic, len(VALUES)) == VALUES
-    assert of_the_loop(broker, "wchar") - before > SIZE - ANSWER_BYTES_MIN  # A small last answer is read.
-    assert broker.metric("rivven_fetched_bytes_total") - fetched > SIZE
+    def is_read_by_sendfile():
+        before, fetched = of_the_loop(broker, "wchar"), broker.metric("rivven_fetched_bytes_total")
+        assert consumed(broker.connection(PLAIN), topic, len(VALUES)) == VALUES
+        assert broker.metric("rivven_fetched_bytes_total") - fetched > SIZE
+        return of_the_loop(broker, "wchar") - before > SIZE - ANSWER_BYTES_MIN  # A small last answer is read.
+
+    # If a busy machine stalls the consumer for `HELD_SECONDS_MAX`, the rest of its answer is rightly read.
+    until(is_read_by_sendfile)
     for path in folder_of(broker, admin, topic).glob("*.log"):
         evict(path)
     assert consumed(broker.connection(PLAIN), topic, len(VALUES)) == VALUES

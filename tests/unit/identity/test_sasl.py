@@ -346,6 +346,17 @@ def test_right_secret_is_refused_if_the_realm_does_not_admit_the_login() -> None
     assert not sasl.permits(ApiKey.METADATA)
 
 
+def test_login_without_realms_is_checked_against_the_listeners_users() -> None:
+    users, asked = NoUsers(), []
+
+    def mechanism(context, credentials, entropy):
+        asked.append(credentials)
+        return Spoken()
+
+    SaslExchange(["ONE"], {"ONE": mechanism}, CONTEXT, users, bytes).handshake("ONE", 1_000)
+    assert asked == [users]
+
+
 def test_each_sasl_login_is_checked_and_admitted_by_the_selected_realm() -> None:
     asked, suspended = [], []
 
