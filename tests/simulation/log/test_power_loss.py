@@ -67,6 +67,11 @@ def test_acknowledged_requests_for_many_partitions_survive_power_losses(first: i
     simulate_requests(range(first, first + 5))
 
 
+@pytest.mark.medium
+def test_empty_log_stays_online_when_a_crash_brings_back_one_deleted_segment() -> None:
+    simulate_requests(range(682291076, 682291077))
+
+
 def _covering_queued_batches(writer, plan, begin_sync=LogWriter.begin_sync):
     begin_sync(writer, plan)
     writer._sync_target = writer._store.log_end_offset
