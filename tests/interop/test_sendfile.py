@@ -27,13 +27,18 @@ PLAIN = "sasl_plaintext"
 VALUES = [random.Random(number).randbytes(300_000) for number in range(40)]
 """Three times what a socket takes."""
 SIZE = sum(map(len, VALUES))
+PATIENT = "from rivven.server import file_span_sender\nfile_span_sender.HELD_SECONDS_MAX = 600"
+"""A patch. Without it, an answer is read into memory if a busy machine stalls its consumer for a second."""
 
 
 @pytest.fixture(scope="module")
-def broker(tmp_path_factory):
+def broker(tmp_path_factory, request):
     with off_overlay(tmp_path_factory.mktemp("sendfile"), 4096) as directory:
         needs_spans(directory)
-        with ShippedBroker(directory, protocols=("sasl_ssl", PLAIN)).unharmed() as made:
+        made = ShippedBroker(directory, protocols=("sasl_ssl", PLAIN))
+        if hasattr(request, "param"):
+            made.patch(request.param)
+        with made.unharmed():
             yield made
 
 
@@ -100,15 +105,12 @@ def stalled(connection, topic):
         yield values
 
 
+@pytest.mark.parametrize("broker", [PATIENT], ids=["patient"], indirect=True)
 def test_librdkafka_gets_cached_pages_by_sendfile_and_others_by_reads(broker, admin, topic):
-    def is_read_by_sendfile():
-        before, fetched = of_the_loop(broker, "wchar"), broker.metric("rivven_fetched_bytes_total")
-        assert consumed(broker.connection(PLAIN), topic, len(VALUES)) == VALUES
-        assert broker.metric("rivven_fetched_bytes_total") - fetched > SIZE
-        return of_the_loop(broker, "wchar") - before > SIZE - ANSWER_BYTES_MIN  # A small last answer is read.
-
-    # If a busy machine stalls the consumer for `HELD_SECONDS_MAX`, the rest of its answer is rightly read.
-    until(is_read_by_sendfile)
+    before, fetched = of_the_loop(broker, "wchar"), broker.metric("rivven_fetched_bytes_total")
+    assert consumed(broker.connection(PLAIN), topic, len(VALUES)) == VALUES
+    assert of_the_loop(broker, "wchar") - before > SIZE - ANSWER_BYTES_MIN  # A small last answer is read.
+    assert broker.metric("rivven_fetched_bytes_total") - fetched > SIZE
     for path in folder_of(broker, admin, topic).glob("*.log"):
         evict(path)
     assert consumed(broker.connection(PLAIN), topic, len(VALUES)) == VALUES
