@@ -76,7 +76,6 @@ nav:
       - operate/operations.md
       - operate/lifecycle.md
       - operate/upgrade.md
-      - operate/upgrade-older.md
       - operate/cluster.md
       - operate/cluster-runbooks.md
       - operate/cluster-certificates.md

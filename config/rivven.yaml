@@ -303,8 +303,8 @@ audit:
     max_bytes: 104857600
     # Age at which the log rotates.
     max_age_hours: 24
-    # Whether closed files are compressed, which 0.5.0 cannot read. By default they are, except on a
-    # single node whose trail was created by 0.5.0 or older. A cluster waits for level 10.
+    # Whether closed files are compressed. By default they are, except on a single node whose trail was
+    # created by 0.5.0 or older.
     compress: null
   # When a rotated file is removed.
   retention:

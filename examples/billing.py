@@ -14,7 +14,7 @@ class Order(BaseModel):
 
 
 async def main(count: int) -> None:
-    async with Consumer("orders", group="billing", commit="on_next", values=Model(Order)) as consumer:
+    async with Consumer("orders", group="billing", values=Model(Order)) as consumer:
         async for record in consumer:  # an order counts as billed when the next one is asked for
             order = record.value
             if order is not None:

@@ -22,6 +22,7 @@ from rivven_cli.output import warn
 from rivven_cli.session import CliSession
 from rivven_client.profile import ADMIN_FILE, Profile, ProfileError, read_pairs
 from rivven_shared.file_owners import why_failed
+from rivven_shared.java_properties import escape_value
 from rivven_shared.token_text import TOKEN_USER
 
 Command = TypeVar("Command", bound=Callable[..., Any])
@@ -245,7 +246,6 @@ def _format_for_librdkafka(settings: dict[str, str]) -> str:
 
 def _format_for_java(settings: dict[str, str]) -> str:
     from rivven_client.other_clients import settings_for
-    from rivven_client.properties import escape_value
 
     java = settings_for(JAVA, Profile("client file", settings))
     if _HOST_NAME_CHECK in settings:

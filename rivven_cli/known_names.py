@@ -44,7 +44,7 @@ def ask_for_names(session: CliSession) -> KnownNamesInfo:
 
 def known_names(session: CliSession) -> KnownNames:
     if session.connection.profile.admin_url:
-        with suppress(ClientFailed):  # An older node lacks the route.
+        with suppress(ClientFailed):
             return parse_known_names(ask_for_names(session))
     return names_by_kafka(session)
 

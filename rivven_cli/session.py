@@ -132,7 +132,7 @@ class CliSession:
             found = kafka_realm.find_realm(self._realms, connection)
         if found is not None:
             return found
-        with suppress(ClientFailed):  # An older broker says it only here.
+        with suppress(ClientFailed):  # Kafka's protocol has not told it.
             return data_realm(self.admin.find_realm())
         return profile.named_realm if "/" in profile.named_realm else ""  # In Kafka, `bob@corp` is a name.
 

@@ -18,7 +18,12 @@ from rivven_client.admin.delete_records import Trim
 from rivven_client.admin.job_previews import preview_jobs
 from rivven_client.admin.own_rights import visible_settings
 from rivven_client.admin.security import allowed_on_cluster
-from rivven_client.admin.topic_facts import fetch_local_starts, fetch_topic_facts, side_question_seconds
+from rivven_client.admin.topic_facts import (
+    fetch_local_starts,
+    fetch_topic_facts,
+    fetch_transforms,
+    side_question_seconds,
+)
 from rivven_client.connection import Connection, request_deadline
 from rivven_client.failures import ClientFailed, FailureKind
 from rivven_client.profile import ProfileError
@@ -166,12 +171,18 @@ def find_deletion_effects(connection: Connection, names: Sequence[str], *, count
         if reading is not None:  # Otherwise the broker may be unreachable, which the deletion reports.
             others = groups.share_and_streams_groups(connection)
             reading |= {each.group: read for each, read in others.items()}
-    found = []
+    transforms, found = fetch_transforms(connection), []
     for name in names:
         held = _read_held_offsets(connection, name) if counted else None
         records = None if held is None else sum(map(len, held.values()))
         readers = [group for group, read in (reading or {}).items() if name in read]
-        found += describe_deletion(name, records, readers, fetch_topic_facts(connection, name).exported_to)
+        using = [
+            each["name"]
+            for each in transforms
+            if name in (each["input"], *each["outputs"], each["dead_letter"])
+        ]
+        exported_to = fetch_topic_facts(connection, name).exported_to
+        found += describe_deletion(name, records, readers, exported_to, using)
     return found
 
 

@@ -2,12 +2,12 @@
 
 from __future__ import annotations
 
-from datetime import UTC, datetime
 from typing import TYPE_CHECKING
 
 from rivven_cli.exits import CommandFailed, Exit
 from rivven_cli.output import report_done, report_dry_run, warn
 from rivven_cli.session import CliSession
+from rivven_cli.times import time_text
 from rivven_client.admin.deleted_topics import deleted_topics, restore_topic
 from rivven_client.failures import ClientFailed, FailureKind
 from rivven_client.profile import ProfileError
@@ -17,10 +17,6 @@ if TYPE_CHECKING:
 
 
 _UNITS = (("d", 86_400_000), ("h", 3_600_000), ("min", 60_000), ("s", 1_000), ("ms", 1))
-
-
-def time_text(ms: int) -> str:
-    return f"{datetime.fromtimestamp(ms / 1000, UTC):%Y-%m-%dT%H:%M:%SZ}"
 
 
 def soft_deleted_topics(session: CliSession, names: tuple[str, ...]) -> list[DeletedTopic] | None:
@@ -82,10 +78,7 @@ def restore(
 
 
 def _report(found: RestoredTopic, what: str, dry_run: bool, output: str) -> None:
-    """Prints the result of restoring a topic: who gains access, which data rules lapse, and any refusal.
-
-    An older broker's answer lacks these lists.
-    """
+    """Prints the result of restoring a topic: who gains access, which data rules lapse, and any refusal."""
     for each in found.get("gains", ()):
         warn(f"{'would gain' if dry_run else 'gains'} access: {each['principal']} ({each['gain']})")
     for rule in found.get("dropped_rules", ()):

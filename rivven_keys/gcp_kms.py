@@ -258,24 +258,35 @@ class GcpKmsProvider:
         )
 
     def _fetch_version(self, key_id: str) -> dict[str, Any]:
-        """Fetch the description of a key version from Cloud KMS. Raises KeyGone only if the version is
-        certainly gone, and not just invisible.
-        """
+        """Fetch the description of a key version from Cloud KMS. Raises KeyProviderError."""
         _split_key_id(key_id)
         try:
             version = self._call(key_id)
         except KeyGone as error:
-            try:
-                self._primary(self._resource_name(""))
-            except KeyGone as default:  # A service that does not know the default key proves nothing.
-                raise KeyRefused(str(default)) from None
-            if self._settling.trusts_not_found(key_id):
+            if not self._settling.trusts_not_found(key_id):
+                raise _not_visible_yet(error) from None
+            if not self._was_deleted(key_id):
                 raise
-            raise _not_visible_yet(error) from None
+            return {"name": key_id, "state": "DESTROYED"}
         self._settling.mark_confirmed(key_id)
         if _state(version) == "enabled" and self._settling.recent(key_id):
             return self._scheduled.get(key_id, version)  # A restored version would be disabled.
         return version
+
+    def _was_deleted(self, key_id: str) -> bool:
+        """Whether a version that is not found was deleted, which Cloud KMS allows only after its destruction.
+
+        The service must show a later version of the key. If the whole key is missing, it must show the
+        default key in the same project: another project may only be out of sight.
+        """
+        name, number = _split_key_id(key_id)
+        with suppress(KeyGone):
+            return number < _version_number(self._primary(name))
+        try:
+            self._primary(self._key)
+        except KeyGone as default:  # A service that does not know the default key proves nothing.
+            raise KeyRefused(str(default)) from None
+        return name.partition("/locations/")[0] == self._key.partition("/locations/")[0]
 
     def _call(
         self, name: str, verb: str = "", body: dict[str, Any] | None = None, *, path: str = ""

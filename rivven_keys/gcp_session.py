@@ -52,7 +52,7 @@ class GcpSession:
         self._url = f"{(config.endpoint_url or ENDPOINT).rstrip('/')}/v1/"
         self._credentials: Any = None
         self._lock = ProcessLock()
-        self._http = PerProcess(partial(_http_session, config, self._url))
+        self._http = PerProcess(partial(https_session, self._url, config.ca_path))
         # These libraries write whole requests at level DEBUG, tokens included.
         for library in ("google.auth", "google.oauth2", "urllib3"):
             quiet = logging.getLogger(library)
@@ -140,15 +140,9 @@ class GcpSession:
     def _ask_for_token(self, *arguments: Any, **named: Any) -> Any:
         """Sends google-auth's token request with our timeout instead of its two minutes."""
         # A session of its own, because a `Request` closes its session when it is freed.
-        http = _http_session(self._config, self._url)
+        http = https_session(self._url, self._config.ca_path)
         named |= {"timeout": self._config.timeout_secs / ATTEMPTS, "verify": http.verify}
         return Request(http)(*arguments, **named, allow_redirects=False)
-
-
-def _http_session(config: GcpKmsSettings, url: str) -> requests.Session:
-    http = https_session(config.ca_path)
-    http.trust_env = url.startswith("https:")  # No proxy may see what is sent without TLS.
-    return http
 
 
 def _service_account(reference: SecretReference) -> Any:

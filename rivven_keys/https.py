@@ -6,6 +6,7 @@ import os
 import ssl
 from pathlib import Path
 from typing import Any
+from urllib.parse import urlsplit
 
 import requests
 import urllib3
@@ -37,9 +38,10 @@ class _Transport(requests.adapters.HTTPAdapter):
         }
 
 
-def https_session(ca_path: Path | None) -> requests.Session:
-    """A session that trusts the authorities in `ca_path`, or else those of the system."""
+def https_session(url: str, ca_path: Path | None) -> requests.Session:
+    """A session for the service at `url`. It trusts the authorities in `ca_path`, or else the system's."""
     session = requests.Session()
+    session.trust_env = urlsplit(url).scheme == "https"  # No proxy may see what is sent without TLS.
     session.verify = str(ca_path) if ca_path is not None else _system_authorities()
     session.mount("https://", _Transport())
     return session

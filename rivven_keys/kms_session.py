@@ -11,6 +11,7 @@ import ssl
 from contextlib import suppress
 from pathlib import Path
 from typing import Any, Final
+from urllib.parse import urlsplit
 
 from rivven_keys.provider import KeyRefused, ProviderUnavailable
 from rivven_keys.settings import KmsSettings
@@ -54,6 +55,8 @@ def client_config(config: KmsSettings) -> ClientConfig:
         read_timeout=config.timeout_secs / ATTEMPTS,
         retries={"mode": "standard", "total_max_attempts": ATTEMPTS},
         max_pool_connections=CONNECTIONS_MAX,
+        # No proxy may see keys that are sent without TLS. None means the environment's proxies.
+        proxies={} if urlsplit(config.endpoint_url or "").scheme == "http" else None,
     )
 
 

@@ -164,12 +164,15 @@ class Pkcs11Provider:
     def state(self, key_id: str) -> KekState:
         """Returns the state of a key version in the PKCS#11 token.
 
-        A missing version counts as destroyed only if the token shows a later one.
+        A token keeps no trace of a destroyed key. So a missing version counts as destroyed if the token shows
+        a later one, or shows the default key and nothing under this label. A token with only earlier versions
+        may be an older copy, which proves nothing: then this raises KeyGone.
         """
         label, number = _split_key_id(key_id)
         try:
             versions = self._with_versions(label, list)
         except NothingVisible:
+            versions = []
             try:
                 self.current_id("")
             except KeyGone as error:  # A token that shows no key at all proves nothing.
@@ -181,11 +184,13 @@ class Pkcs11Provider:
             if number < versions[-1].number:
                 return "destroyed"
         missing = f"the token {self._config.token} has no key {key_id}"
-        if self._settling.trusts_not_found(key_id):
-            raise KeyGone(missing)
-        raise ProviderUnavailable(
-            f"{missing}, or the key is not known everywhere yet in the HSM; try again later"
-        )
+        if not self._settling.trusts_not_found(key_id):
+            raise ProviderUnavailable(
+                f"{missing}, or the key is not known everywhere yet in the HSM; try again later"
+            )
+        if versions:
+            raise KeyGone(f"{missing} and no later version, so it may be an older copy of the token")
+        return "destroyed"
 
     def describe(self, key: str) -> list[KekInfo]:
         """The versions that exist. A token keeps no trace of destroyed ones."""

@@ -669,6 +669,7 @@ class IssuerInfo(TypedDict):
 
 class JobCounts(TypedDict):
     waiting: NotRequired[int | None]
+    masked_reason: NotRequired[str | None]
     delayed: NotRequired[int]
     running: NotRequired[int]
     retrying: NotRequired[int]
@@ -998,7 +999,7 @@ class NodeMoveInfo(TypedDict):
 
 class NodeRestart(TypedDict):
     id: int
-    verdict: Literal["would_start", "would_fail", "unreachable", "unknown", "checking", "down", "unsupported"]
+    verdict: Literal["would_start", "would_fail", "unreachable", "unknown", "checking", "down"]
     age_secs: NotRequired[int | None]
     problems: NotRequired[list[RestartReason]]
 

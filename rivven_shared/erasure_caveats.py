@@ -1,11 +1,7 @@
 """The caveats of an erasure order: what its certificate must admit beside the records that it lists. Pure.
 
-An order stores all of them in one list of sentences, `copies`, where the first words tell the kind. 0.5.0
-knows only that list. It keeps every sentence, and prints each under "does not cover", so each is worded to
-be true there. A field for each kind would be dropped by a node of that version without a word, and so would
-be missing from the certificates of a mixed cluster, or of a node that has gone back.
-
-The broker stores this form, and the client sends it to a broker that lacks the separate fields.
+An order stores all of them in one list of sentences, `copies`, where the first words tell the kind. Orders
+and certificates of every release have this form, so those words never change.
 """
 
 from __future__ import annotations

@@ -19,7 +19,7 @@ NOT_BEFORE_HEADER: Final = "rivven-not-before-ms"
 LONGEST_HOLD_MS: Final = 86_400_000
 
 ROUNDING_MS: Final = 1
-"""What a delay gains if its sender rounds the due time up and the timestamp down, as that of 0.7.0 does."""
+"""What a delay gains if its sender rounds the due time up and the timestamp down, as stored jobs may show."""
 
 CLOCK_AHEAD_MS: Final = 60_000
 """How far a sender's clock may be ahead of a broker that sets the timestamps."""

@@ -20,12 +20,5 @@ NODE_NOT_CHECKED = FindingCode(
     "start the node, or repair the network to it",
     unhealthy=True,
 )
-NODE_TOO_OLD = FindingCode(
-    "NODE_TOO_OLD",
-    Severity.NOTE,
-    "health",
-    "A node runs 0.7.0 or older, which lacks the checks that run on each node.",
-    "upgrade the node",
-)
 
-OWN_CODES = (CHECK_FAILED, NODE_NOT_CHECKED, NODE_TOO_OLD)
+OWN_CODES = (CHECK_FAILED, NODE_NOT_CHECKED)

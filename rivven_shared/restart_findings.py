@@ -32,7 +32,7 @@ RESTART_NOT_CHECKED: Final = FindingCode(
     "RESTART_NOT_CHECKED",
     Severity.UNKNOWN,
     "restart",
-    "A node is down or older than 0.7.0, so it cannot say whether it would start again.",
+    "A node is down, so it cannot say whether it would start again.",
 )
 RESTART_SAFE: Final = FindingCode(
     "RESTART_SAFE",
@@ -44,7 +44,6 @@ RESTART_SAFE: Final = FindingCode(
 RESTART_CODES: Final = (RESTART_WOULD_FAIL, RESTART_IN_DOUBT, RESTART_NOT_CHECKED, RESTART_SAFE)
 
 _STILL_CHECKING: Final = "is still checking whether it would start again"
-_NOT_ASKED: Final = {"down": "it is down", "unsupported": "its version does not report this"}
 
 
 def judge_restarts(nodes: Iterable[NodeRestart]) -> Iterator[Finding]:
@@ -52,8 +51,8 @@ def judge_restarts(nodes: Iterable[NodeRestart]) -> Iterator[Finding]:
         subject, node_ids = f"node {node['id']}", [node["id"]]
         if node["verdict"] == "would_start":
             yield RESTART_SAFE.finding("would start again", subject=subject, nodes=node_ids)
-        elif node["verdict"] in _NOT_ASKED:
-            yield RESTART_NOT_CHECKED.finding(_NOT_ASKED[node["verdict"]], subject=subject, nodes=node_ids)
+        elif node["verdict"] == "down":
+            yield RESTART_NOT_CHECKED.finding("it is down", subject=subject, nodes=node_ids)
         else:
             yield from map(_with_next_check, restart_objections(node))
 

@@ -18,6 +18,8 @@ from cryptography.exceptions import InvalidSignature, UnsupportedAlgorithm
 from cryptography.hazmat.primitives import serialization
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey, Ed25519PublicKey
 
+from rivven_shared.varints import uvarint
+
 VENDOR_SECTION: Final = b"rivven.signature"
 CLUSTER_SECTION: Final = b"rivven.cluster.signature"
 
@@ -240,8 +242,8 @@ def _check_name(name: object, version: object) -> None:
 
 def section(name: bytes, statement: str) -> bytes:
     """Encodes a signed statement as a custom section of a Wasm module."""
-    content = _leb128(len(name)) + name + statement.encode("latin-1")
-    return b"\0" + _leb128(len(content)) + content
+    content = uvarint(len(name)) + name + statement.encode("latin-1")
+    return b"\0" + uvarint(len(content)) + content
 
 
 def split(data: bytes) -> ModuleParts:
@@ -292,7 +294,3 @@ def _read_sized_span(data: bytes, at: int, limit: int) -> tuple[int, int]:
     raise SignatureRefused(
         f"the module is cut off or altered: the size field at byte {at} is invalid or reaches beyond the end"
     )
-
-
-def _leb128(number: int) -> bytes:
-    return bytes([number]) if number < 0x80 else bytes([number & 0x7F | 0x80]) + _leb128(number >> 7)

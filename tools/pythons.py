@@ -1,9 +1,9 @@
-"""Runs the tests of TLS and of consumers' endings with every other supported Python here: `make pythons`.
+"""Runs the tests of TLS with every other supported Python here: `make pythons`.
 
-What OpenSSL refuses by default and what the `ssl` module checks differs between versions, and so does the
-bytecode that a consumer reads. So one version does not stand for the others. Each gets a virtual environment
-of its own under `.venv/pythons`. Runs on the machine's Python and uses the standard library only. Arguments
-like `3.13` choose among the versions. `--is-newest` only checks the Python that runs it.
+What OpenSSL refuses by default and what the `ssl` module checks differs between versions. So one version does
+not stand for the others. Each gets a virtual environment of its own under `.venv/pythons`. Runs on the
+machine's Python and uses the standard library only. Arguments like `3.13` choose among the versions.
+`--is-newest` only checks the Python that runs it.
 """
 
 from __future__ import annotations
@@ -26,7 +26,6 @@ ELSEWHERE = (
 )
 # By their names; client certificates and revocation are told by the TLS handshake too.
 ABOUT = ("tls", "crl", "certificate", "authority", "x509", "/peers/")
-ENDINGS = ("/endings/", "test_closing_table", "test_commit_on_next")
 PROBE = "import ensurepip, sys; print('%d.%d' % sys.version_info[:2])"
 
 
@@ -49,9 +48,9 @@ def find(version: tuple[int, int]) -> str | None:
 
 
 def tests() -> list[str]:
-    """The files with tests of TLS, of every kind there is, and of consumers' endings."""
+    """The files with tests of TLS, of every kind there is."""
     found = glob.glob("tests/**/test_*.py", root_dir=ROOT, recursive=True)
-    return sorted(path for path in found if any(word in path for word in ABOUT + ENDINGS))
+    return sorted(path for path in found if any(word in path for word in ABOUT))
 
 
 def check_newest() -> int:
@@ -77,7 +76,7 @@ def main() -> int:
         if python is None:
             outcomes[name] = "not on this machine"
             continue
-        print(f"rivven: the tests of TLS and consumers with Python {name}", flush=True)
+        print(f"rivven: the tests of TLS with Python {name}", flush=True)
         command = [
             "make",
             "test",

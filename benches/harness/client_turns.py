@@ -165,9 +165,9 @@ def bare_consumes(clock: Clock, servers: str, count: int, batches: bool = False)
     consumer.close()
 
 
-async def consumes(clock: Clock, servers: str, count: int, **options: Any) -> None:
+async def consumes(clock: Clock, servers: str, count: int) -> None:
     size = 0
-    async with Consumer(READ, group=_new_group(), servers=servers, tls=False, **options) as consumer:
+    async with Consumer(READ, group=_new_group(), servers=servers, tls=False) as consumer:
         await anext(consumer)
         with clock:
             async for record in consumer:
@@ -175,11 +175,12 @@ async def consumes(clock: Clock, servers: str, count: int, **options: Any) -> No
                 count -= 1
                 if not count:
                     break
+        await consumer.commit()
 
 
-def consumes_blocking(clock: Clock, servers: str, count: int, **options: Any) -> None:
+def consumes_blocking(clock: Clock, servers: str, count: int) -> None:
     size = 0
-    with sync.Consumer(READ, group=_new_group(), servers=servers, tls=False, **options) as consumer:
+    with sync.Consumer(READ, group=_new_group(), servers=servers, tls=False) as consumer:
         next(consumer)
         with clock:
             for record in consumer:
@@ -187,11 +188,12 @@ def consumes_blocking(clock: Clock, servers: str, count: int, **options: Any) ->
                 count -= 1
                 if not count:
                     break
+        consumer.commit()
 
 
-async def consumes_batches(clock: Clock, servers: str, count: int, **options: Any) -> None:
+async def consumes_batches(clock: Clock, servers: str, count: int) -> None:
     size = 0
-    async with Consumer(READ, group=_new_group(), servers=servers, tls=False, **options) as consumer:
+    async with Consumer(READ, group=_new_group(), servers=servers, tls=False) as consumer:
         await anext(consumer)
         with clock:
             async for batch in consumer.batches(BATCH):
@@ -200,6 +202,7 @@ async def consumes_batches(clock: Clock, servers: str, count: int, **options: An
                     count -= 1
                 if count <= 0:
                     break
+        await consumer.commit()
 
 
 async def aiokafka_consumes(clock: Clock, servers: str, count: int) -> None:

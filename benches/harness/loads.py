@@ -433,4 +433,4 @@ WARMING = {
 }
 """By nodes, what Kafka gets before any row. Without syncs its code runs often, and is compiled soon."""
 WIDE, NARROW = "live-1000x200", "live-10x200"
-"""Together they show what partitions without news cost."""
+"""Together they show what idle partitions cost."""

@@ -104,7 +104,7 @@ def document(report: Report, sustained: sustained_run.Run | None = None) -> str:
     """The generated part of `RESULTS.md`. It opens with the sustained loads, if they were measured."""
     found = _found(report)
     groups = {
-        "partitions without news": _widening(report),
+        "idle partitions": _widening(report),
         "beside a Kafka that syncs": _with_runs(report, _beside_synced_kafka(found)),
         "with encryption at rest": _with_runs(report, _encrypted(found)),
         **{group: [text, _runs_of_group(report, group)] for group, text in report.groups().items()},
@@ -115,7 +115,7 @@ def document(report: Report, sustained: sustained_run.Run | None = None) -> str:
     }
     opening = _short_turns(report)
     if sustained:
-        groups = {"sustained loads": sustained_pages.details(sustained), "short turns": opening, **groups}
+        groups = {"sustained loads": sustained_pages.details(sustained), "short runs": opening, **groups}
         opening = sustained_pages.headlines(sustained)
     sections = {group[0].upper() + group[1:]: texts for group, texts in groups.items() if texts}
     parts = ["# Measurements", *opening]
@@ -314,7 +314,7 @@ def _cores(found: Found) -> list[str]:
         rows.append([load.title, *clients, f"{bold}{each.cores(KAFKA, 'compiler'):.2f}{bold}"])
     said = (
         "The cores that were busy beside the brokers. Where the clients keep one busy, they may be the limit."
-        " Kafka's compiler is bold where it had not come to rest in the time for the warm-up."
+        " Bold: Kafka's JIT was still compiling after the warm-up."
     )
     head = ["work", *(f"clients of {_label(side)}" for side in USUAL), "Kafka's compiler"]
     return [said, table(head, rows)] if rows else []

@@ -48,13 +48,11 @@ from benches.scenarios import (
     tiering,
     tls_engines,
     transactions,
-    transforms,
     waiting_jobs,
     work_queue,
 )
-from benches.scenarios.command_line import command_line
 from benches.scenarios.encryption import CONFIG, EncryptionBench, cold_reads
-from benches.scenarios.query import query, query_memory
+from benches.scenarios.query import query_memory
 from tests.shipped.connection import Account
 
 SIZES = (100, 1024, 10_240)
@@ -161,10 +159,6 @@ class Scenarios:
         """The engine beside the formats' libraries, and what rules cost those whom they do not concern."""
         data_rules.measure(self._report, self._directory / "rules")
 
-    def transforms(self) -> None:
-        """A transform that copies, beside a bare transactional loop."""
-        transforms.measure(self._report, self._directory / "transforms")
-
     def remote_reads(self) -> None:
         """Reading from the bucket, beside boto3 alone."""
         remote_reads.measure(self._report, self._directory / "remote-reads", self._seconds)
@@ -213,14 +207,6 @@ class Scenarios:
     def fixture(self) -> None:
         """How long a test waits for a broker of its own."""
         fixture.run(self._report)
-
-    def command_line(self) -> None:
-        """`rivven produce` beside `kcat -P`."""
-        command_line(self._report, self._directory)
-
-    def query(self) -> None:
-        """`rivven query` beside `rivven consume` piped into DuckDB."""
-        query(self._report, self._directory)
 
     def query_memory(self) -> None:
         """The memory of `rivven query` at a million records and at ten million."""

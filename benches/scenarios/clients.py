@@ -67,14 +67,8 @@ def _producing(title: str, function: Callable[..., object], bare: Side) -> Row:
     return Row(title, Side(function, bare.count), bare, Side(function, bare.count, FOR_PRODUCERS))
 
 
-def _consuming(title: str, function: Callable[..., object], bare: Side) -> list[Row]:
-    """The release has no `on_next`, so both modes are compared with its default."""
-    released = Side(function, READ, FOR_CONSUMERS)
-    on_next = Side(function, READ, options={"commit": "on_next"})
-    return [
-        Row(title, Side(function, READ), bare, released),
-        Row(f'{title}, `commit="on_next"`', on_next, bare, released),
-    ]
+def _consuming(title: str, function: Callable[..., object], bare: Side) -> Row:
+    return Row(title, Side(function, READ), bare, Side(function, READ, FOR_CONSUMERS))
 
 
 def _rows() -> list[Row]:
@@ -87,10 +81,10 @@ def _rows() -> list[Row]:
         _producing(
             "`sync.Producer.send`", turns.sends_and_waits, Side(turns.bare_sends_and_waits, CONFIRMED)
         ),
-        *_consuming("`Consumer`", turns.consumes, poll),
-        *_consuming("`sync.Consumer`", turns.consumes_blocking, poll),
+        _consuming("`Consumer`", turns.consumes, poll),
+        _consuming("`sync.Consumer`", turns.consumes_blocking, poll),
         Row("aiokafka's consumer", Side(turns.aiokafka_consumes, READ), poll),
-        *_consuming("`Consumer.batches`", turns.consumes_batches, consume),
+        _consuming("`Consumer.batches`", turns.consumes_batches, consume),
     ]
 
 

@@ -24,9 +24,9 @@ from benches.harness.sides import Side
 from rivven.log.wal_format import WAL_NAMES
 from rivven.protocol import messages as m
 from rivven.protocol.api import ApiKey
-from rivven.records.cache_entries import partition_of
 from rivven.types import Operation, ResourceType
 from rivven_client.admin.http import path
+from rivven_shared.key_placement import partition_of
 from tests.conformance.client import Client, batch
 from tests.conformance.wire import frame
 from tests.shipped.broker import ShippedBroker

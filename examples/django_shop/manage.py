@@ -1,6 +1,6 @@
 """A Django project whose receipts a worker sends. It needs the extra `django`.
 
-rivven queue create shop-default --refuse-masked
+rivven queue create shop-default
 rivven cache create shop-results --ttl 1d
 python manage.py rivven_worker
 gunicorn shop.wsgi --threads 4

@@ -1,6 +1,6 @@
 """Queues a mail for each request: gunicorn --threads 8 web:app
 
-Run `rivven queue create mails --refuse-masked` first.
+Run `rivven queue create mails` first.
 """
 
 from flask import Flask, request

@@ -1,6 +1,6 @@
 """A FastAPI application whose welcome mails a worker sends. It needs the extra `taskiq`.
 
-rivven queue create signups --refuse-masked
+rivven queue create signups
 rivven cache create signup-results --ttl 1d
 taskiq worker signup:broker
 uvicorn signup:app
@@ -14,7 +14,7 @@ from fastapi import FastAPI
 from rivven_client import Reject
 from rivven_client.taskiq import RivvenBroker
 
-broker = RivvenBroker("signups", results="signup-results", time_limit_s=60, refuse_masked=True)
+broker = RivvenBroker("signups", results="signup-results", time_limit_s=60)
 
 
 @broker.task

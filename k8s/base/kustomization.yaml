@@ -17,4 +17,4 @@ configMapGenerator:
       - rivven.yaml
 images:
   - name: rivven
-    newTag: 0.9.3
+    newTag: 0.10.0

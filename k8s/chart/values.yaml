@@ -67,8 +67,7 @@ remote:
   existingSecret: "" # With `access_key_id` and `secret_access_key` for the bucket of config.storage.remote.
 
 listeners:
-  # True: the chart's ports accept IPv6 as well as IPv4, which needs an image of 0.6.0 or newer. It is the default for a new
-  # release whose image has such a version as its tag, and no digest.
+  # True: the chart's ports accept IPv6 as well as IPv4. It is the default for a new release.
   ipv6: null
   internal:
     namespaces: [] # Other namespaces whose pods may connect, or ["*"].
@@ -79,7 +78,7 @@ listeners:
     port: null # 9095 for LoadBalancer. For NodePort 31092, and one more for each further pod.
     annotations: {} # $(POD_NAME) stands for the name of the pod.
     sourceRanges: [] # With LoadBalancer, the networks that may connect. By default all may.
-  # Records over HTTP, on a port that serves no administration. It needs an image of 0.8.0 or newer.
+  # Records over HTTP, on a port that serves no administration.
   rest:
     type: "" # ClusterIP, NodePort or LoadBalancer: the service NAME-rest.
     port: null # The service's port: 8082. For NodePort it is the node port, which Kubernetes chooses by default.

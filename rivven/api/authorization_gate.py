@@ -32,7 +32,7 @@ from rivven.audit.events import AuditEvent
 from rivven.audit.sinks import AuditUnavailable, ShareUsedUp
 from rivven.audit.trail import AuditTrail
 from rivven.cluster.metadata.image import MetadataImage
-from rivven.errors import RivvenError, without_traceback
+from rivven.errors import ErrorCode, RivvenError, without_traceback
 from rivven.protocol.exceptions import ProtocolError
 from rivven.rights.authorizer import Action, SentAction, Subject
 from rivven.rights.authorizer_chain import AuthorizerChain, Barrier
@@ -222,7 +222,8 @@ async def _handle(request: GatedRequest[_Answer]) -> _Answer:
     try:
         answer = await request.handle()
     except RivvenError as error:
-        request.log.info("%s failed: %s", request, error)
+        if error.code != ErrorCode.RESOURCE_NOT_FOUND:  # That is an ordinary answer, as for a cache miss.
+            request.log.info("%s failed: %s", request, error)
         answer = await request.failure(without_traceback(error))
     except Exception as error:
         request.log.exception("unexpected error in %s", request)

@@ -242,7 +242,8 @@ class ConfigHandlers:
                 name = strip_namespace_prefix(asked.resource_name)
                 if asked.resource_type == ConfigResource.TOPIC and name.startswith(MASKS_RESOURCE):
                     masking = described_masking(context, name.removeprefix(MASKS_RESOURCE), self.rules_of)
-                    result.configs = [_Entry(name="masked", value=masking.value, read_only=True)]
+                    told = masking.as_settings().items()
+                    result.configs = [_Entry(name=name, value=text, read_only=True) for name, text in told]
                     continue
                 if (
                     context.bridged

@@ -18,6 +18,7 @@ from fnmatch import fnmatchcase
 from msgspec import Struct, json
 
 from rivven.api.realm_security import Realm
+from rivven.cluster.metadata.data_rules import masks_on_read
 from rivven.cluster.metadata.image import MetadataImage
 from rivven.cluster.metadata.tokens import Tokens
 from rivven.core.permission_actions import WordError
@@ -30,7 +31,6 @@ from rivven.rights.cedar.validated_policies import Policy
 from rivven.rights.cedar.vocabulary import ACTIONS, RESOURCES
 from rivven.rights.explain import Explainer
 from rivven.rights.roles import RoleDirectory
-from rivven.rules.rule import MaskField
 from rivven.types import WILDCARD, Operation, ResourceType
 from rivven_shared.names.hosts import narrowest_around, sample_addresses
 
@@ -129,7 +129,7 @@ class ReaderSurvey:
         be compared.
         """
         name, rules = self._names.local(stored), self._image.rules_covering(stored)
-        masks = tuple(sorted(rule.name for rule in rules if _masks_on_read(rule.config)))
+        masks = tuple(sorted(rule.name for rule in rules if masks_on_read(rule)))
         named = (rule for rule in self._by_host if name.startswith(rule.resource_name.removesuffix(WILDCARD)))
         hosts, members = {_ELSEWHERE, *(rule.host for rule in named)}, dict.fromkeys(self._members)
         if like is not None and not like.digest:
@@ -215,10 +215,6 @@ class ReaderSurvey:
             return (_DENIED,) if decision.verdict is Verdict.DENY and subject.scope is None else ()
         lifts = (Action(Operation.UNMASK, ResourceType.RULE, mask) for mask in masks)
         return (_READ, *(each.resource_name for each in lifts if decide(subject, each).allowed))
-
-
-def _masks_on_read(config: object) -> bool:
-    return isinstance(config, MaskField) and config.when == "read"
 
 
 def _digest(value: object) -> str:

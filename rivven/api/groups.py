@@ -378,15 +378,14 @@ class GroupAdminHandlers:
         groups = await current_time_slice().through(
             context.names.listed(cluster_right_shortcuts.LIST_GROUPS, groups, attrgetter("group_id"))
         )
-        # An older node's console expects capitalised types. The console's listener has port 0.
-        response, console = m.ListGroupsResponse(), context.session.listener.advertised_port == 0
+        response = m.ListGroupsResponse()
         async for some in current_time_slice().slices(groups):
             response.groups += [
                 _Listed(
                     group_id=group.group_id,
                     protocol_type=group.protocol_type,
                     group_state=group.state,
-                    group_type=group.group_type.title() if console else group.group_type,
+                    group_type=group.group_type,
                 )
                 for group in some
             ]

@@ -42,11 +42,12 @@ from rivven.protocol import messages as m
 from rivven.protocol.api import ApiKey, is_flexible
 from rivven.protocol.codec import RequestHeader, request_header_bytes, write_request, write_response_buffers
 from rivven.protocol.exceptions import ProtocolError
-from rivven.protocol.primitives import FOREIGN_BYTES_ERRORS, read_uvarint, uvarint
+from rivven.protocol.primitives import FOREIGN_BYTES_ERRORS, read_uvarint
 from rivven.protocol.source_builder import PIECE_ELEMENTS
 from rivven.records.batch import HEADER_BYTES
 from rivven.rights.authorizer import Action
 from rivven.types import Operation, ResourceType
+from rivven_shared.varints import uvarint
 
 PAUSE_REQUESTS = 64
 """After the fast path declines a checked batch, this many requests skip it, so that few are checked twice."""

@@ -32,6 +32,7 @@ from rivven.identity.dev_profile import (
 )
 from rivven.identity.first_admin import (
     DEV_ADMIN,
+    NO_ADMINISTRATOR_HINT,
     FirstAdmin,
     NoCredentials,
     make_first_admin,
@@ -142,7 +143,8 @@ async def _init(config: Config, name: str) -> FirstAdmin:
             raise StartFailed(
                 "this data directory has users already",
                 "add more with: rivven user create NAME, on the running broker. If nobody has seen the first"
-                " password, make a new one with: rivven server reset-password --user NAME",
+                " password, make a new one with: rivven server reset-password --user NAME."
+                f" {NO_ADMINISTRATOR_HINT}",
                 ExitCode.NO_CREDENTIALS,
             )
         await _store_first_user(metadata, admin)

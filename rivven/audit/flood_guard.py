@@ -75,9 +75,7 @@ from rivven.types import ANONYMOUS, WILDCARD
 Key = TypeVar("Key", bound=Hashable)
 
 TOGETHER: Final = "counted together: more events than this trail has room for"
-"""The `reason` of an audit line that counts events without their resource names. Access reports of 0.5.0
-recognize such a line by the first two words.
-"""
+"""The `reason` of an audit line that counts events without their resource names."""
 
 COMPRESSED_LINE_BYTES: Final = 64
 """The estimated size of an audit line in a compressed file, without the names that clients choose. Half of it

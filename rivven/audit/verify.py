@@ -8,7 +8,6 @@ truncation that the broker has noticed is reported too, although the chain goes 
 
 from __future__ import annotations
 
-import json
 from collections.abc import Sequence
 from dataclasses import dataclass, field
 from datetime import UTC, datetime
@@ -21,7 +20,7 @@ from cryptography.hazmat.primitives.serialization import load_pem_public_key
 from rivven.audit.chain import GENESIS, Head, line_hash, split_signature
 from rivven.audit.compressed_format import CompressedFile, DamagedFile
 from rivven.audit.file_sink import RETENTION
-from rivven.audit.file_tail import Numbered, parse_line_header, read_first
+from rivven.audit.file_tail import Numbered, parse_fields, parse_line_header, read_first
 from rivven.audit.rotated_files import chain_files as chain_files
 from rivven.audit.rotated_files import first_sequence, open_lines
 from rivven.audit.signing import public_keys
@@ -239,7 +238,7 @@ class Verifier:
         # Most lines are about something else, and are spared the parsing of their JSON.
         if _OF_THE_TRAIL not in data:
             return
-        fields = json.loads(data)
+        fields = parse_fields(data) or {}
         details = fields.get("details")
         if not isinstance(details, dict):
             details = {}

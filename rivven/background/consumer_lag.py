@@ -53,7 +53,7 @@ class ConsumerLag:
     async def queue_backlogs(self, is_wanted: Callable[[str], bool]) -> list[QueueBacklog]:
         """Measures only some work queues. `is_wanted` gets the stored name of each group."""
         queues = [queue for queue in coordinated_queues(self._s) if is_wanted(queue.group_id)]
-        bounds = await self._offset_bounds(list(await topic_ids_of(self._s, queues)))
+        bounds = await self.offset_bounds(list(await topic_ids_of(self._s, queues)))
         return await measure_backlogs(self._s, queues, bounds)
 
     async def answer_bounds_request(self, _peer: Peer, request: memoryview) -> Buffers:
@@ -65,7 +65,7 @@ class ConsumerLag:
         names = {each.topic async for each in self._list_progress()}
         ids = {name: topic.topic_id for name in names if (topic := s.metadata.image.topics.get(name))}
         queues = coordinated_queues(s)
-        bounds = await self._offset_bounds(list({*ids.values(), *await topic_ids_of(s, queues)}))
+        bounds = await self.offset_bounds(list({*ids.values(), *await topic_ids_of(s, queues)}))
         root, tenants = LargestLags(LAG_SERIES_MAX), LargestLags(LAG_SERIES_MAX)
         summed: dict[str, TopicBounds] = {}
         async for group, name, progress, subscribes in self._list_progress():
@@ -109,7 +109,7 @@ class ConsumerLag:
                     if turn.over():
                         await turn.next()
 
-    async def _offset_bounds(self, ids: list[UUID]) -> _Bounds:
+    async def offset_bounds(self, ids: list[UUID]) -> _Bounds:
         """Returns the partitions' start offsets and high watermarks.
 
         If a leader does not answer, the values of a local in-sync replica are used.

@@ -114,9 +114,8 @@ class AuditRotation(Strict):
     max_age_hours: float = Field(default=24.0, gt=0, le=8_760, description="Age at which the log rotates.")
     compress: bool | None = Field(
         default=None,
-        description="Whether closed files are compressed, which 0.5.0 cannot read. By default they are, "
-        "except on a single node whose trail was created by 0.5.0 or older. A cluster waits for "
-        "level 10.",
+        description="Whether closed files are compressed. By default they are, "
+        "except on a single node whose trail was created by 0.5.0 or older.",
     )
 
 

@@ -31,5 +31,5 @@ def refusing_address_warnings(config: Config) -> Iterator[str]:
     if config.cluster is not None:
         yield (
             f"admin.tls_ends_at_proxy: commands that ask every node are sent to this node's own port,"
-            f" {_REFUSES}; once no node runs 0.5.0, set admin.advertised_url to this node's URL at the proxy"
+            f" {_REFUSES}; set admin.advertised_url to this node's URL at the proxy"
         )

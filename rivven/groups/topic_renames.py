@@ -82,6 +82,23 @@ def move_events(
     return events
 
 
+def without_purged_topics(image: MetadataImage, table: OffsetTable) -> OffsetTable:
+    """Returns a group's offsets without those whose owner is gone.
+
+    A topic may be purged before its offsets have moved. Its name then is no former name any more, and only
+    the id tells its offsets from those of a new topic.
+    """
+    shown = {
+        name: {
+            index: committed
+            for index, committed in partitions.items()
+            if committed.topic_id is None or committed.topic_id in image.topics_by_id
+        }
+        for name, partitions in table.items()
+    }
+    return {name: partitions for name, partitions in shown.items() if partitions}
+
+
 def under_current_names(
     image: MetadataImage, table: OffsetTable, pending: Iterable[OffsetStaged]
 ) -> OffsetTable:

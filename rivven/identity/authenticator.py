@@ -49,7 +49,9 @@ class Credential:
     serial: str = ""
     origin: Credential | None = None
     transform: str = ""
-    """The name of the transform for which a runner was given this token."""
+    """The name of the transform for which a runner was given this token. `serial` then begins with the serial
+    number of its deployment, and a slash.
+    """
     consent: Consent | None = None
     user: str = field(default="", compare=False)
     """The name under which a provider's JWT logs in. A revocation may give it instead of the ``sub``."""

@@ -19,6 +19,7 @@ from rivven.core.private_files import PrivateFileError, read_private, write_priv
 from rivven.core.schema_registry_install_check import has_registry_extra
 from rivven.identity.first_admin import FirstAdmin
 from rivven_shared.extras import how_to_install
+from rivven_shared.java_properties import escape_value
 
 DEV_DIRECTORY = "dev"
 CLIENT_FILE = "client.properties"
@@ -65,7 +66,7 @@ def client_files(user: str, password: str, bootstrap_servers: str, authority: st
     ]
     return {
         CLIENT_FILE: _format_properties(plain).encode(),
-        JAVA_CLIENT_FILE: _format_properties((key, _java_escaped(value)) for key, value in java).encode(),
+        JAVA_CLIENT_FILE: _format_properties((key, escape_value(value)) for key, value in java).encode(),
     }
 
 
@@ -98,7 +99,7 @@ def update_address(directory: Path, bootstrap_servers: str) -> None:
     authority = str(directory.resolve() / AUTHORITY_FILE)
     settings = {
         CLIENT_FILE: ("ssl.ca.location=", authority),
-        JAVA_CLIENT_FILE: ("ssl.truststore.location=", _java_escaped(authority)),
+        JAVA_CLIENT_FILE: ("ssl.truststore.location=", escape_value(authority)),
     }
     for name, (prefix, here) in settings.items():
         content = read_private(directory / name)
@@ -203,13 +204,6 @@ def _jaas(user: str, password: str) -> str:
         "org.apache.kafka.common.security.scram.ScramLoginModule required "
         f"username={quoted(user)} password={quoted(password)};"
     )
-
-
-def _java_escaped(text: str) -> str:
-    """A value of a Java properties file: backslashes doubled, everything beyond ASCII as ``\\uXXXX``."""
-    units = text.replace("\\", "\\\\").encode("utf-16-be")
-    codes = [int.from_bytes(units[i : i + 2], "big") for i in range(0, len(units), 2)]
-    return "".join(chr(code) if code < 128 else f"\\u{code:04x}" for code in codes)
 
 
 def _display_path(path: Path) -> str:

@@ -19,6 +19,11 @@ from rivven.protocol.scram import ScramVerifier
 
 DEV_ADMIN = "admin"
 
+NO_ADMINISTRATOR_HINT = (
+    "If the only administrator was deleted or demoted, put a user into auth.users_file, and name it in"
+    " authorization.super_users: see docs/secure/authentication-runbooks.md"
+)
+
 
 class NoCredentials(Exception):
     """A server that requires authentication has no user; `hint` says which command makes one."""

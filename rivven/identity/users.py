@@ -123,6 +123,7 @@ class Users:
         self._file: dict[str, FileUser] = {}
         self._file_versions: dict[str, int] = {}
         self._generation = 0
+        self._names: tuple[int, list[str]] | None = None
         self._groups: tuple[int, frozenset[str]] | None = None
         self._departed_groups: frozenset[str] = frozenset()
         self._other = (-1, "")
@@ -158,7 +159,10 @@ class Users:
 
     def names(self) -> list[str]:
         """Every user's name, sorted."""
-        return sorted({*self._file, *self._store.names()})
+        version = self.version
+        if self._names is None or self._names[0] != version:
+            self._names = (version, sorted({*self._file, *self._store.names()}))
+        return self._names[1].copy()
 
     def file_users(self) -> list[FileUser]:
         return list(self._file.values())

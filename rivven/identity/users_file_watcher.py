@@ -30,7 +30,7 @@ _log = logging.getLogger("rivven.auth")
 
 
 FILE_BYTES_MAX = 4 << 20
-"""The users file's size limit: about 15,000 users, parsed in 0.5 s. Put more users in the metadata.
+"""The users file's size limit: about 15,000 users, parsed in seconds. Put more users in the metadata.
 
 Limit (Files read while running): users file, in bytes. Refusal: at start: exit code 3; later: the last valid
 content stays in force, the log says why. Setting: auth.users_file.

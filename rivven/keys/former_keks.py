@@ -1,8 +1,8 @@
 """Records the KEKs that this node has used and can no longer destroy. Calls block.
 
 Those are the KEKs of a provider that it has left, and KEKs that went missing at its provider. Both may still
-open older copies of the key store. The present provider would answer "no such key" for them, which a
-shredding takes for a destruction. So it leaves them out, and its certificate names them as not covered.
+open older copies of the key store. The present provider cannot confirm their destruction.
+So a shredding leaves them out, and its certificate names them as not covered.
 
     former-keks     "RVKF" frame, JSON: [{"provider", "since_ms", "keks", "topics", "erasures", "lost", ...}]
 """

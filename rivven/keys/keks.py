@@ -8,6 +8,7 @@ from __future__ import annotations
 import asyncio
 import logging
 from collections.abc import Callable, Container, Iterable, Mapping, Sequence
+from contextlib import suppress
 from dataclasses import replace
 from typing import Any, Final
 from uuid import UUID
@@ -24,7 +25,7 @@ from rivven.keys.former_keks import (
 from rivven.keys.inventory import MISSING, UNKNOWN, KnownKek
 from rivven.keys.kek_states import combined_state, reported_state, states_by_unwrapping
 from rivven.keys.metered_provider import MeteredProvider
-from rivven.keys.operations import Rotated
+from rivven.keys.operations import KeyOperationRefused, Rotated
 from rivven.keys.shredding.files import ErasureFiles
 from rivven.keys.shredding.record import OldKek
 from rivven.keys.topic_keys import RewrapReport, TopicKeys
@@ -196,6 +197,28 @@ class Keks:
             found |= {info.key_id: name for info in infos if info.state != "destroyed"}
         return tuple(OldKek(name, kek) for kek, name in found.items())
 
+    async def check_destroyable(self, kek_ids: Iterable[str]) -> None:
+        """Raises KeyOperationRefused if destroying one of these KEKs would erase nothing, because another key
+        has its material. Also raises KeyProviderError.
+        """
+        if not self.provider.replicates_keys:
+            return
+        try:
+            for kek in kek_ids:
+                await asyncio.to_thread(self.provider.check_destroyable, kek)
+        except KeyRefused as error:
+            raise KeyOperationRefused(str(error)) from None
+
+    async def check_name_destroyable(self, name: str) -> None:
+        """Like `check_destroyable`, for the KEKs that a tenant's key name has had."""
+        if not self.provider.replicates_keys:
+            return
+        known = await asyncio.to_thread(self._files.keks) | self._in_use()
+        with suppress(KeyProviderError):  # A tenant with ordinary keys is deleted during an outage too.
+            known[await asyncio.to_thread(self.provider.current_id, name)] = name
+        former = await self._former_ids()
+        await self.check_destroyable(kek for kek in known if known[kek] == name and kek not in former)
+
     # -- KEKs beyond the provider's reach --------------------------------------------------------------------
 
     async def former(self) -> list[FormerKekRecord]:
@@ -282,9 +305,10 @@ class Keks:
         lost |= {kek: name for kek, name in history.items() if key_name_of(self.provider.name, kek) in series}
         if self.provider.name == "file":
             # A keyring lists what it has destroyed. So a KEK that it does not know is in another copy.
-            for kek in history.keys() - await self._former_ids():
+            known_keks = history | self._in_use()
+            for kek in known_keks.keys() - await self._former_ids():
                 if await asyncio.to_thread(reported_state, self.provider, kek) == MISSING:
-                    lost[kek] = history[kek]
+                    lost[kek] = known_keks[kek]
         if not lost:
             return
         topics = self._short_topic_ids()

@@ -350,6 +350,9 @@ class KeyOperations:
     async def check_shred(self, topic: str, *, accept_plaintext: bool) -> None:
         await self.shredding.check_shred(topic, accept_plaintext=accept_plaintext)
 
+    async def check_tenant_erasure(self, key_name: str) -> None:
+        await self._keks.check_name_destroyable(key_name)
+
     async def shred(
         self, topic: str, principal: str, *, accept_plaintext: bool, sees: Sees = lambda _: False
     ) -> bytes:

@@ -12,7 +12,7 @@ asks all nodes for their attempts, and finds for each of its logins:
 | anything else, or this credential has just been accepted | tries it                                 |
 
 A node says that it is trying before it asks the others. So of two nodes at least one sees the other, and
-steps back. A node that does not answer, such as one of 0.7.0, counts as knowing nothing.
+steps back. A node that does not answer counts as knowing nothing.
 """
 
 from __future__ import annotations

@@ -31,6 +31,7 @@ from rivven_keys.provider import (
     KeyRefused,
     LoginEnd,
     ProviderUnavailable,
+    ReplicatedKeys,
     WrappedKey,
     check_opens,
 )
@@ -175,6 +176,15 @@ class MeteredProvider:
     def destroy(self, key_id: str) -> Destruction:
         self._require_changes_allowed()
         return self._counted_call("destroy", lambda: self._provider.destroy(key_id))
+
+    @property
+    def replicates_keys(self) -> bool:
+        return isinstance(self._provider, ReplicatedKeys)
+
+    def check_destroyable(self, key_id: str) -> None:
+        provider = self._provider
+        if isinstance(provider, ReplicatedKeys):
+            self._counted_call("state", lambda: provider.check_destroyable(key_id))
 
     def _require_changes_allowed(self) -> None:
         if self.refusal:

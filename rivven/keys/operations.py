@@ -54,7 +54,7 @@ class Rotated:
 
 
 BACKUP_IS_BEHIND = "The backup in the bucket still needs the older keys: rewrap again when it is up to date."
-"""The note of a rewrap whose upload has failed. Do not reword it: a node of 0.6.0 says that only so."""
+"""The note of a rewrap whose upload has failed."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -182,6 +182,10 @@ class KeyService(Protocol):
 
     async def check_shred(self, topic: str, *, accept_plaintext: bool) -> None:
         """Raise what `shred` would raise before it begins."""
+        ...
+
+    async def check_tenant_erasure(self, key_name: str) -> None:
+        """Raise KeyOperationRefused if destroying the KEKs of this key name would erase nothing."""
         ...
 
     async def shred(self, topic: str, principal: str, *, accept_plaintext: bool, sees: Sees) -> bytes:

@@ -20,9 +20,9 @@ A member of a cluster writes version 2 with REPLICATED_FLAG, and 16 bytes more::
 
 `durable-ends` tells recovery what it must never lose. It is written in every commit round before anything is
 acknowledged, and synced every SYNC_SECONDS. An older entry is still true, because an end only grows; a
-truncation syncs the lower end before it shortens a file. Version 2 says that a write-ahead log has newer
-ends, and must be replayed. It names that log and says how far it has come (`MarkedLog`), unless release 0.5.0
-wrote it::
+truncation syncs the lower end before it shortens a file, and an entry's removal is synced before its replica
+is created again. Version 2 says that a write-ahead log has newer ends, and must be replayed. It names that
+log and says how far it has come (`MarkedLog`), unless release 0.5.0 wrote it::
 
     "RVDE" | version u16 | log id 16 | synced u64 | needless u64 | CRC-32C of the three u32 | zeros to 64
     then per partition:
@@ -545,6 +545,15 @@ class DurableEnds:
         Raises OSError.
         """
         self._file.sync()
+
+    def rewrite(self) -> None:
+        """Makes the file durable as a start has read it. Blocking. Raises OSError if the sync fails.
+
+        A refused write does not stop a start, which may be needed to free a full disk.
+        A sync alone would not do: after a failed one, the page cache has entries that it never writes again.
+        """
+        self._write(bytes(self._image), 0)
+        self.sync()
 
     def close(self) -> None:
         """Stop the periodic syncs."""

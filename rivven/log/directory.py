@@ -18,11 +18,15 @@ Life of a directory
 Why a crash is safe
 -------------------
 - The clean mark is gone before any log changes, so every crash is followed by a recovery.
+- The last process may have left changes that only the page cache has. A start syncs `durable-ends` and the
+  names of the checkpoint and the partitions before it acts on them (`_sync_inherited_state`).
 - A partition that the checkpoint or `durable-ends` shows to have had records is never created anew. If its
   directory is missing, recovery reports the loss.
 - A deletion renames the partition's directory durably, and removes the files later. A start removes the rest.
 - A deleted replica can come back to this node under the same path. Before it does, `open_partitions` waits
-  until no thread, saved offset or copy in the write-ahead log refers to the old one.
+  until no thread, saved offset or copy in the write-ahead log refers to the old one. If the process ends
+  between the rename and the removal of the offsets, the next start reports the replica as lost, and the
+  cluster copies it anew. The other order would let recovery truncate a damaged replica unnoticed.
 """
 
 from __future__ import annotations
@@ -379,7 +383,10 @@ class LogDirectory:
         self._check_online()
         was_plain = old.plaintext_history
         keep = not old.online and old.key not in self.damaged
-        await self._context.wal.forget(old.wal_lap, hurry=True)  # A replica that is kept must be whole.
+        # A replica that is kept must be whole, and a start would miss its directory if the write-ahead log
+        # still had records for it. A queued write can end during the wait, and is then copied there too.
+        while self._context.wal.holds(old.wal_lap):
+            await self._context.wal.forget(old.wal_lap, hurry=True)
         await self._remove_partition(
             *old.key, partition_removal.DAMAGED_SUFFIX if keep else partition_removal.DELETED_SUFFIX
         )
@@ -616,6 +623,7 @@ def _read_state(files: Files, path: str, identity: DirectoryIdentity) -> _StartS
     names = files.list(partitions)
     ends = _load_ends(files, path, names, logged=wal is not None)
     table, clean = _load_checkpoint(files, path, names)
+    _sync_inherited_state(files, path, ends)
     if wal is not None:
         clean = clean and not wal.frames  # A clean stop leaves no frames, so this checkpoint is an older one.
         wal_replay.replay_at_start(files, path, ends, wal)
@@ -623,6 +631,18 @@ def _read_state(files: Files, path: str, identity: DirectoryIdentity) -> _StartS
     one_disk = files.disk_of(path) == files.disk_of(partitions)
     synced = not clean and one_disk and files.sync_all(path)
     return _StartState(identity, table, ends, clean, synced, one_disk)
+
+
+def _sync_inherited_state(files: Files, path: str, ends: DurableEnds) -> None:
+    """Makes durable what a start has read about which partitions exist, and how far they reach.
+
+    Even a clean stop can interrupt the removal or the creation of a partition before its last sync. A power
+    failure could otherwise bring back a removed replica's offsets, so that its successor seems to have lost
+    records, or take away a new directory with the records that this run acknowledges.
+    """
+    ends.rewrite()
+    files.sync_directory(path)
+    files.sync_directory(f"{path}/{PARTITIONS_NAME}")
 
 
 def _try_recover(context: LogContext, plan: OpenPlan) -> OpenedPartition | Exception:

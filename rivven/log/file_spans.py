@@ -1,9 +1,9 @@
 """Zero-copy fetch: batches that stay in their file until a socket has room for them (ADR 0026).
 
 `reader.LogReader` puts a span into a fetch response in place of the bytes, if those are in the page cache.
-The connection later consumes it from the front: with `send` (sendfile), or with `take` if it needs the bytes,
-as for TLS. If the pages have left the cache meanwhile, it calls `load`, which reads them on a thread, so that
-the event loop never waits for the disk.
+A connection without TLS later consumes it from the front with `send` (sendfile), which checks no CRC. If the
+pages have left the cache meanwhile, it calls `load`, which reads and checks them on a thread, so that the
+event loop never waits for the disk.
 
 A span holds the open file (a `Loan` from the file cache), so it outlives the deletion or replacement of its
 segment. Its bytes lie below the high watermark and are never overwritten: a truncation that reaches them
@@ -12,10 +12,11 @@ works on a copy (`truncation`).
 
 from __future__ import annotations
 
-from functools import partial
-
 from rivven.errors import StorageFailed
+from rivven.log.batch_search import check_batches
 from rivven.log.files import Loan
+from rivven.log.segment import Segment
+from rivven.log.segment_scan import BatchDamaged
 from rivven.log.store import LogStore
 from rivven.workers.threads import run_on_worker
 
@@ -27,12 +28,13 @@ class FileSpan:
     It has a length like a buffer, but its bytes can be read only through its methods.
     """
 
-    __slots__ = ("_loan", "_position", "_size", "_store")
+    __slots__ = ("_loan", "_position", "_segment", "_size", "_start", "_store")
 
-    def __init__(self, store: LogStore, loan: Loan, position: int, size: int) -> None:
+    def __init__(self, store: LogStore, segment: Segment, loan: Loan, position: int, size: int) -> None:
         self._store = store
         self._loan = loan
-        self._position = position
+        self._segment = segment
+        self._start = self._position = position
         self._size = size
 
     def __len__(self) -> int:
@@ -57,23 +59,25 @@ class FileSpan:
         except OSError:
             return b""
 
-    def take(self, most: int) -> memoryview | None:
-        """Remove and return up to `most` leading bytes from the page cache. If there are none, call `load`.
-
-        Raises OSError.
-        """
-        piece = self._loan.file.read_cached(min(most, self._size), self._position)
-        if piece:
-            self._position += len(piece)
-            self._size -= len(piece)
-        return piece
-
-    async def load(self) -> bytes:
-        """Read the bytes on a thread. Raises OSError and StorageFailed."""
+    async def load(self) -> memoryview:
+        """Reads the unsent bytes on a thread. Damage takes the log offline. Raises OSError, StorageFailed."""
         store, context = self._store, self._store.context
-        read = partial(self._loan.file.read, self._size, self._position)
-        data = await run_on_worker(context.threads, context.readers, read)
+        try:
+            data = await run_on_worker(context.threads, context.readers, self._read_checked)
+        except BatchDamaged as damage:
+            if not self._segment.retired and not store.deleted:
+                store.take_offline(f"{self._segment.data.path}, {damage}")
+            raise StorageFailed("the log of this partition cannot be read") from damage
         # After a failed sync, the disk may have other bytes than the cache had.
-        if len(data) < self._size or store.offline_reason is not None:
+        if store.offline_reason is not None:
             raise StorageFailed("the log of this partition cannot be read")
         return data
+
+    def _read_checked(self) -> memoryview:
+        # What was sent may end inside a batch, whose CRC covers that part too.
+        sent = self._position - self._start
+        data = self._loan.file.read(sent + self._size, self._start)
+        if len(data) < sent + self._size:
+            raise BatchDamaged(self._start + len(data), "the segment's file is cut short")
+        check_batches(data, self._start)
+        return memoryview(data)[sent:]

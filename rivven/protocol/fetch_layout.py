@@ -18,7 +18,8 @@ from uuid import UUID
 
 from rivven.protocol.api import APIS, ApiKey
 from rivven.protocol.exceptions import ProtocolError
-from rivven.protocol.primitives import FOREIGN_BYTES_ERRORS, Buffer, read_uvarint, uvarint
+from rivven.protocol.primitives import FOREIGN_BYTES_ERRORS, Buffer, read_uvarint
+from rivven_shared.varints import uvarint
 
 # The first version that has each of these.
 _LOG_START_SINCE = 5

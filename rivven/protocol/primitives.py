@@ -56,18 +56,6 @@ def read_uvarint(buf: Buffer, pos: int) -> tuple[int, int]:
     raise ProtocolError("a varint does not fit 32 bits")
 
 
-def uvarint(value: int) -> bytes:
-    """Encode a value from 0 to 2^32-1 as an unsigned varint."""
-    if value < 0x80:
-        return value.to_bytes(1)
-    out = bytearray()
-    while value >= 0x80:
-        out.append(value & 0x7F | 0x80)
-        value >>= 7
-    out.append(value)
-    return bytes(out)
-
-
 def truncated(what: str) -> ProtocolError:
     """Returns the error for a length or count that the remaining bytes cannot hold."""
     return ProtocolError(f"{what} is longer than the bytes that remain")

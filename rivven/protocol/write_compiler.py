@@ -24,6 +24,7 @@ from rivven.protocol.layout import FIXED_FORMAT, FIXED_SIZE, Layout
 from rivven.protocol.namespaces import Translation
 from rivven.protocol.schema import NULL_UUID, Field, Message, Struct
 from rivven.protocol.source_builder import Source
+from rivven_shared.varints import uvarint
 
 Write = Callable[[Message, bytearray, Translation | None], None]
 Encode = Callable[[Any, Translation | None], bytes | bytearray]
@@ -92,7 +93,7 @@ class _WriteCompiler:
         self._in_pieces = in_pieces
         self._encoders = encoders or {}
         self._gather = gather
-        scope = {"uvarint": primitives.uvarint, "pack_ints": primitives.pack_ints, "NULL_UUID": NULL_UUID}
+        scope = {"uvarint": uvarint, "pack_ints": primitives.pack_ints, "NULL_UUID": NULL_UUID}
         self._source = Source(f"def write(value, out{', parts' if gather else ''}, translation=None):", scope)
         self._run: list[tuple[str, str]] = []
         self._out = "out"

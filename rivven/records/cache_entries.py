@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 from hashlib import blake2b
-from struct import unpack_from
 
 from rivven.records.batch import build_batch, iterate_batches, read_records
 from rivven.records.record import INT64_MAX, Record
@@ -20,22 +19,6 @@ SKEW_MS = 60_000
 """The tolerated clock difference. If an entry is dated further in the future, its TTL counts from when it is
 read.
 """
-
-_WORD = 0xFFFF_FFFF
-_MULTIPLIER = 0x5BD1E995
-
-
-def partition_of(key: bytes, partitions: int) -> int:
-    """Returns the partition that the Java client chooses for a key: murmur2 with Kafka's seed."""
-    whole = len(key) // 4
-    mixed = 0x9747B28C ^ len(key)
-    for word in unpack_from(f"<{whole}I", key):
-        spread = word * _MULTIPLIER & _WORD
-        mixed = (mixed * _MULTIPLIER ^ (spread ^ spread >> 24) * _MULTIPLIER) & _WORD
-    if rest := key[4 * whole :]:
-        mixed = (mixed ^ int.from_bytes(rest, "little")) * _MULTIPLIER & _WORD
-    mixed = (mixed ^ mixed >> 13) * _MULTIPLIER & _WORD
-    return ((mixed ^ mixed >> 15) & 0x7FFF_FFFF) % partitions
 
 
 def entry_batch(key: bytes, value: bytes | None, now_ms: int, ttl_ms: int | None) -> bytearray:

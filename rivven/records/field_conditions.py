@@ -13,6 +13,11 @@ from typing import Any
 _OPERATOR = re.compile(r"!=|<=|>=|==|[=<>~]")
 _NUMBER = re.compile(r"-?(0|[1-9][0-9]*)(\.[0-9]+)?([eE][-+]?[0-9]{1,9})?")
 _SQL_STRING = re.compile(r"'(?:[^']|'')*'")
+# Unquoted, these are more likely another language's syntax than a name or a value, and would find nothing.
+_JSON_PATH = re.compile(r"^\$?\.|\[")
+_NO_OPERATOR = re.compile(r"[\s:]")
+_SECOND_CONDITION = re.compile(r"\s(and|or)\s|&&|\|\||^[^\s,]*[\s,].*[=<>~]", re.IGNORECASE)
+_FORM = "write a field, one of = != < <= > >= ~, and a value, as in status = paid"
 _ORDERS: dict[str, Callable[[Any, Any], bool]] = {
     "<": operator.lt,
     "<=": operator.le,
@@ -27,19 +32,24 @@ class _Digits(str):
 
 class FieldCondition:
     """A filter on a field of a message's JSON, parsed from a text such as `customer.id = 7`. A path alone
-    asks whether the field is there. Raises ValueError for an incomplete text.
+    asks whether the field is there. Raises ValueError for a text that it cannot read.
     """
 
     def __init__(self, text: str) -> None:
         found = _OPERATOR.search(text)
-        self._path = (text[: found.start()] if found else text).strip()
-        self._operator, self._value = (found[0], text[found.end() :].strip()) if found else ("", "")
-        if not self._path or (found and not self._value):
-            raise ValueError(
-                "the condition is incomplete: write a field, one of = != < <= > >= ~, and a value,"
-                " as in status = paid"
-            )
-        self._value = _unquote(self._value)
+        path = (text[: found.start()] if found else text).strip()
+        self._operator, value = (found[0], text[found.end() :].strip()) if found else ("", "")
+        if not path or (found and not value):
+            raise ValueError(f"the condition is incomplete: {_FORM}")
+        self._path, self._value = _unquote(path), _unquote(value)
+        if found and text[found.end()] in "=<>~":
+            raise ValueError(f"the condition has an unknown operator: {_FORM}")
+        if self._path == path and _JSON_PATH.search(path):
+            raise ValueError("write the field as in items.0.sku, or put a name with $. or [ in quotes")
+        if self._path == path and not found and _NO_OPERATOR.search(path):
+            raise ValueError(f"the condition has no operator: {_FORM}, or put the field's name in quotes")
+        if self._value == value and _SECOND_CONDITION.search(value):
+            raise ValueError("only one condition is possible; if all this is one value, put it in quotes")
         self._number = _number(self._value)
 
     def holds(self, document: bytes) -> bool:

@@ -7,7 +7,7 @@ from collections.abc import Iterable, Iterator
 from itertools import islice
 from typing import Any, NamedTuple, Protocol
 
-from rivven.records.batch import BatchHeader, batch_body, batch_spans, crc_matches, iterate_batches
+from rivven.records.batch import BatchHeader, batch_body, batch_spans, iterate_batches
 from rivven.records.decode_errors import RecordsUnreadable
 from rivven.records.field_conditions import FieldCondition
 from rivven.records.record import RecordSpan, read_varint, record_at
@@ -98,8 +98,6 @@ def _search(
     searched = unreadable = inflated = shown = 0
     for position, header in batches:
         try:
-            if not crc_matches(data, position, header):
-                raise RecordsUnreadable("the batch's checksum is wrong")
             body = batch_body(data, position, header)
             inflated += len(body)
             spans, room = _matching_records(header, body, wanted, decoder), wanted.limit - len(messages)
@@ -139,8 +137,6 @@ def whole_records(
         first, end = max(low, header.base_offset), min(high, header.last_offset + 1)
         if first >= end or (only is not None and not any(first <= offset < end for offset in only)):
             continue
-        if not crc_matches(data, position, header):
-            raise RecordsUnreadable("the batch's checksum is wrong")
         body = batch_body(data, position, header)
         for span in batch_spans(header, body):
             offset = header.base_offset + span.offset_delta

@@ -46,6 +46,10 @@ REASONS: Final = {
         " topic, or delete and purge it"
     ),
     "waits_for_key": "Nothing more of the partition is uploaded, and its local segments stay",
+    "not_downloaded": (
+        "A compacted partition serves nobody until its leader has downloaded the backup; make room on that"
+        " node's disk, or see docs/reference/bucket.md"
+    ),
     "missing_object": _DAMAGED_OBJECT_ADVICE,
     "altered_object": _DAMAGED_OBJECT_ADVICE,
 }

@@ -199,31 +199,6 @@ class RemoteLog(HeadWriter):
                 )
             self._check(self.head)
 
-    async def truncate_diverging(self) -> None:
-        """Drops from the manifest the uploaded pieces that diverge from the local log.
-
-        Call it only if the local log has all of the partition's records.
-        """
-        async with self._lock_for_change():
-            if self.fits():
-                return
-            end = self._log_start()
-            async for piece in self.pieces(end):
-                if not self._has_same_history(piece.end_offset):
-                    break
-                end = piece.end_offset
-            self._check_open()
-            with self.store.reporting_faults("", self.folder):
-                self._check(replace(self.head, end=end))
-            # Either some pieces agree and stay, or the remote log begins anew, empty, at the log start
-            # offset.
-            if end > self._log_start():
-                epochs = tuple(entry for entry in self.head.epochs if entry[1] < end)
-                await self._replace(end, LONG_MAX, (), end=end, epochs=epochs)
-            else:
-                epochs = joined_epochs((), self._local_epochs(0, end), end)
-                await self._replace(0, LONG_MAX, (), start=end, end=end, epochs=epochs)
-
     def _local_epochs(self, start: int, end: int) -> list[tuple[int, int]]:
         if start >= end:
             return []

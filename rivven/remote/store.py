@@ -25,10 +25,10 @@ from contextlib import contextmanager
 from enum import Enum, auto
 from functools import partial
 from pathlib import Path
-from typing import Any, NamedTuple, Protocol, TypeVar
+from typing import Annotated, Any, NamedTuple, Protocol, TypeVar
 
 import msgspec
-from msgspec import Struct
+from msgspec import Meta, Struct
 
 from rivven.clock import Clock
 from rivven.remote.bucket import Body, Bucket, BucketError, Conflict, Denied, Missing, NoVerdict
@@ -104,6 +104,19 @@ class OwnerMark(Struct, frozen=True):
 
     cluster_id: str
     generation: Count
+    version: int = VERSION
+
+
+class FenceMark(Struct, frozen=True):
+    """The content of the object `fence`. `features.tiered_storage.bucket_fencing` explains it."""
+
+    cluster_id: str
+    generation: Count
+    number: Count
+    token: Annotated[str, Meta(min_length=1)]
+    place: str
+    """Identifies the data directory of the node that wrote the token, until its machine reboots."""
+    knocked: bool = False
     version: int = VERSION
 
 

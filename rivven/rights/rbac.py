@@ -11,7 +11,15 @@ from __future__ import annotations
 from collections import OrderedDict
 from collections.abc import Iterable, Sequence
 
-from rivven.core.permission_actions import Permit, WordError, check_role_name, grants_of, pattern_text
+from rivven.core.permission_actions import (
+    CLUSTER,
+    RESOURCE_TYPES,
+    Permit,
+    WordError,
+    check_role_name,
+    grants_of,
+    pattern_text,
+)
 from rivven.rights.authorizer import Action, Decision, Subject
 from rivven.rights.authorizer_chain import SCOPE
 from rivven.rights.roles import RoleDirectory, roles_of_subject, rules_of
@@ -99,8 +107,10 @@ def parse_entry(entry: str) -> str | Permit:
     if entry.startswith(_ROLE):
         return check_role_name(entry.removeprefix(_ROLE))
     resource, colon, actions = entry.rpartition(":")
-    if not colon or not resource:
-        raise WordError(f"A scope is written role:NAME or RESOURCE:ACTIONS, not {entry!r}.")
+    lacks_name = resource in RESOURCE_TYPES and resource != CLUSTER
+    if not colon or not resource or lacks_name:
+        form = "role:NAME or RESOURCE:ACTIONS, as in topic:orders:produce"
+        raise WordError(f"A scope is written {form}, not {entry!r}.")
     permit = Permit(resource, tuple(actions.split(",")))
     grants_of(permit)
     return permit

@@ -109,6 +109,8 @@ class RuleIndex:
 
     def _update_index(self, rules: tuple[AclBinding, ...]) -> None:
         """Update the index by the difference to the indexed rules, unless a rebuild is less work."""
+        if rules is self._indexed:
+            return
         removed = _removed_acls(self._indexed, rules)
         kept = len(self._indexed) - len(removed)
         if len(removed) > kept:

@@ -17,6 +17,13 @@ next number. A check reads a bounded part of the text, so that the time stays li
 """
 
 
+class AtLeast(NamedTuple):
+    """A condition on a text: at least `times` of its bytes are among `signs`."""
+
+    times: int
+    signs: bytes
+
+
 class Spelling(NamedTuple):
     """One way of writing a kind of personal data. If the regex has a group, the group is the value and the
     rest is its label.
@@ -24,6 +31,11 @@ class Spelling(NamedTuple):
 
     regex: str
     check: Check
+    needs: AtLeast
+    """What every text has in which this spelling is found. A short text with less is not searched.
+
+    A pattern's first spelling can be used without its check, so there the regex alone must ensure this.
+    """
     hint: str = ""
     """A simpler regex that matches inside every match of the full regex, for the prefilter over raw bytes.
 
@@ -41,9 +53,11 @@ GAPS: Final = rf"[\s{SPACES}{DASHES}]"
 RUN: Final = r"(?:\b|[A-Za-z_])"
 AFTER_LABEL: Final = rf"""[\s{SPACES}.:=#"'_-]{{0,5}}"""
 
+DIGITS: Final = b"0123456789"
+ALPHANUMERIC: Final = bytes(byte for byte in range(256) if bytes([byte]).isalnum())
+
 _REACH: Final = 40
 _GROUP: Final = re.compile(rb"[0-9A-Za-z]+")
-_ALPHANUMERIC: Final = bytes(byte for byte in range(256) if bytes([byte]).isalnum())
 _NO_DIGITS: Final = bytes(byte for byte in range(256) if not 48 <= byte <= 57)
 _HEX_DIGITS: Final = b"0123456789abcdefABCDEF"
 _UUID: Final = re.compile(rb"[0-9a-f]{8}(?:-[0-9a-f]{4}){3}-[0-9a-f]{12}", re.IGNORECASE)
@@ -67,7 +81,7 @@ def alphanumeric_run_ends(text: bytes, start: int, end: int) -> list[int]:
 def rest_of_word(text: bytes, start: int, end: int) -> tuple[bytes, bytes]:
     """The letters and digits that touch the match on its left and on its right."""
     left, right = text_before(text, start, _REACH), text[end : end + _REACH]
-    return left[len(left.rstrip(_ALPHANUMERIC)) :], right[: len(right) - len(right.lstrip(_ALPHANUMERIC))]
+    return left[len(left.rstrip(ALPHANUMERIC)) :], right[: len(right) - len(right.lstrip(ALPHANUMERIC))]
 
 
 def is_hex(word: bytes) -> bool:

@@ -28,6 +28,9 @@ ID_UNKNOWN = -1
 ID_IN_DOUBT = -2
 """What the engine is told in place of an id for which it gets no schema."""
 
+NO_OWN_SCHEMA_ID = "it has no schema id of the topic's subjects"
+"""The problem of a key or value whose schema id is missing, or names a schema that the rule does not take."""
+
 
 class TextPattern(Struct, frozen=True, omit_defaults=True):
     """A pattern to search for in strings. A built-in name needs no `regex`, and has its own check, such as a

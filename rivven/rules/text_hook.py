@@ -1,6 +1,4 @@
-"""The callback through which a walker passes strings to pattern matching. This module is not compiled, so
-that any class can subclass the hook.
-"""
+"""The callback through which a walker passes strings to pattern matching."""
 
 from __future__ import annotations
 
@@ -16,6 +14,10 @@ class TextHook:
     @abstractmethod
     def text(self, text: bytes, field: str) -> bytes | None:
         """Returns the replacement for a string or bytes value, or None if it is unchanged."""
+
+    def harmless_name(self, name: bytes) -> str | None:
+        """Returns the name of a JSON member as reports show it, if it need not be passed to `text`."""
+        return None
 
     @abstractmethod
     def number(self, digits: bytes, field: str) -> bool:

@@ -17,6 +17,7 @@ from msgspec import Struct, structs
 from rivven.rules.rule import DataRule, DetectPii, MaskField, TextPattern, Validate
 from rivven.types import WILDCARD
 from rivven_shared.listing import first_few
+from rivven_shared.names import DEAD_LETTERS_PREFIX
 
 NAMES_SHOWN_MAX: Final = 8
 """The most names that a message lists; further names are only counted."""
@@ -96,7 +97,10 @@ def _describe_exposures(old: DataRule, new: DataRule | None) -> Iterator[str]:
     if type(new.config) is not type(old.config):
         yield f"{readers} {hidden}, because the rule becomes a {type(new.config).__name__}"
         return
-    if dropped := _uncovered_topics(old.topics, new.topics):
+    covered = list(new.topics)
+    if isinstance(new.config, MaskField) and new.config.when == "read":
+        covered += [DEAD_LETTERS_PREFIX + topic for topic in new.topics]
+    if dropped := _uncovered_topics(old.topics, covered):
         yield f"readers of {_join_names(dropped)} newly see {hidden}, because the rule no longer covers them"
     shown: list[str] = []
     if isinstance(old.config, MaskField) and isinstance(new.config, MaskField):

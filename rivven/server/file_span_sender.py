@@ -1,6 +1,6 @@
 """Sends responses whose buffers include file spans (ADR 0026).
 
-Without TLS a span leaves by `sendfile`. With TLS it is read in chunks, each just before it is encrypted.
+A span leaves by `sendfile`, so only a connection without TLS gets any.
 
 A file span, or span, is a byte range of a log file that stands in a response instead of a buffer.
 """
@@ -17,7 +17,7 @@ from typing import cast
 from rivven.core.tasks import Tasks
 from rivven.errors import StorageFailed
 from rivven.log.file_spans import FileSpan
-from rivven.server.transport import SEND_BUFFERS_MAX, TLS_JOIN_BYTES, Transport, WouldBlock, drop_sent_bytes
+from rivven.server.transport import SEND_BUFFERS_MAX, Transport, WouldBlock, drop_sent_bytes
 
 HELD_SECONDS_MAX = 1.0
 """The time after which unsent ranges of log files in a response are read into memory, so that a stalled
@@ -29,8 +29,6 @@ ANSWER_BYTES_MIN = 2 << 20
 
 Reading a smaller one into memory is cheaper, as it fits the CPU cache.
 """
-
-PIECE_BYTES = 256 << 10
 
 _MORE = getattr(socket, "MSG_MORE", 0)
 
@@ -91,9 +89,7 @@ class SpanSender:
         """
         views, span = self._peek_send_queue()
         try:
-            if self._transport.tls:
-                sent = self._send_encrypted(views, span)
-            elif views:  # With the flag, a partition's header gets no packet of its own.
+            if views:  # With the flag, a partition's header gets no packet of its own.
                 sent = self._transport.socket.sendmsg(views, (), _MORE if span else 0)
             elif span and not self._loading and (sent := span.send(self._transport.socket.fileno())):
                 if not span:
@@ -118,15 +114,6 @@ class SpanSender:
             views.append(part)
         return views, None
 
-    def _send_encrypted(self, views: deque[memoryview], span: FileSpan | None) -> int:
-        size = sum(map(len, views))
-        if span and size < TLS_JOIN_BYTES and not self._loading and (piece := span.take(PIECE_BYTES - size)):
-            if not span:
-                del self._out[len(views)]
-            self._out.insert(len(views), piece)
-            views.append(piece)
-        return self._transport.send(views) if views else 0
-
     def _begin_loading(self) -> None:
         if self._timer is not None:
             self._timer.cancel()
@@ -139,7 +126,7 @@ class SpanSender:
         try:
             while span := next((part for part in out if isinstance(part, FileSpan)), None):
                 data = await span.load()
-                out[out.index(span)] = memoryview(data)
+                out[out.index(span)] = data
                 self._loaded()
         except (OSError, StorageFailed) as error:
             self._failed(f"an answer cannot be completed: {error}")

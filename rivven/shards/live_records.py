@@ -19,7 +19,7 @@ Why it is safe
   tail. The load reads that instead. The marker of a listed open record is in the tail too, and compaction
   keeps a marker as long as any record of its transaction.
 * Losing an index costs only time: the load uses an earlier one, or reads the whole log.
-* To other readers, such as version 0.5.0, it is a tombstone for a key that never had a value.
+* To other readers, it is a tombstone for a key that never had a value.
 """
 
 from __future__ import annotations

@@ -22,6 +22,6 @@ def clear_refusals(session: CliSession, name: str, output: str) -> None:
     name = name[len("user:") :] if name.lower().startswith("user:") else name
     found = rest.clear_refusals(session.admin, name)
     for node in found["silent_nodes"]:
-        warn(f"node {node} did not answer, or runs an older version; it was not cleared")
+        warn(f"node {node} did not answer; it was not cleared")
     nodes = ", ".join(map(str, found["nodes"]))
     report_done(output, f"refused passwords of {name} cleared: {found['cleared']} (nodes: {nodes})", found)

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
-from datetime import UTC, datetime
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
@@ -24,6 +23,7 @@ from rivven_cli.output import (
     yes_option,
 )
 from rivven_cli.session import CliSession, pass_session
+from rivven_cli.times import time_text
 from rivven_cli.unit_options import DURATION_MS
 from rivven_client.admin import rest
 from rivven_shared.listing import first_lines
@@ -105,7 +105,7 @@ def _warning_of_scope(info: TokenInfo) -> str:
     if not has_all_rights_of_owner(info["scope"]):
         return ""
     return (
-        f"this token has all the rights of {info['owner']} until {_time(info['expires_at_ms'])}; "
+        f"this token has all the rights of {info['owner']} until {time_text(info['expires_at_ms'])}; "
         "to limit it, create one with a --scope such as topic:orders:produce,describe, "
         "or with an --owner that has fewer rights"
     )
@@ -124,7 +124,7 @@ def list_(session: CliSession, owner: str | None, creator: str | None, all_: boo
     query = {"owner": _principal(owner)} if owner is not None else None
     found = rest.list_tokens(session.admin, query=query)
     tokens = [token for token in found if all_ or token["state"] == "active"]
-    if creator is not None:  # Brokers before 0.7.0 refuse this filter.
+    if creator is not None:
         wanted = _principal(creator)
         tokens = [token for token in tokens if token["creator"] == wanted]
     refused = [token for token in tokens if token.get("refused")] if output == "table" else []
@@ -243,7 +243,7 @@ def _hand_over_secret(
         "id": info["id"],
         "name": info["name"],
         "owner": info["owner"],
-        "expires": _time(info["expires_at_ms"]),
+        "expires": time_text(info["expires_at_ms"]),
     }
     if file is not None:
         file.set_token(info["id"], answer["token"], answer["kafka_password"])
@@ -254,7 +254,7 @@ def _hand_over_secret(
         facts["kafka_user"] = TOKEN_USER + info["id"]
         facts["kafka_password"] = answer["kafka_password"]
     if info["old_secret_until_ms"] is not None:
-        facts["old_secret_until"] = _time(info["old_secret_until_ms"])
+        facts["old_secret_until"] = time_text(info["old_secret_until_ms"])
     if output != "table" and "unheard_nodes" in answer:
         facts["unheard_nodes"] = answer["unheard_nodes"]
     if output != "table" and warning:
@@ -277,13 +277,11 @@ def _show_tokens(output: str, tokens: list[TokenInfo]) -> None:
 
 
 def _row(info: TokenInfo) -> dict[str, Any]:
-    return {**info, "expires": _time(info["expires_at_ms"]), "last_used": _time(info["last_used_at_ms"])}
-
-
-def _time(ms: int | None) -> str | None:
-    if ms is None:
-        return None
-    return datetime.fromtimestamp(ms // 1000, UTC).isoformat().replace("+00:00", "Z")
+    return {
+        **info,
+        "expires": time_text(info["expires_at_ms"]),
+        "last_used": time_text(info["last_used_at_ms"]),
+    }
 
 
 def _principal(text: str) -> str:

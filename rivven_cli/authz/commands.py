@@ -87,7 +87,7 @@ def denials(session: CliSession, principal: str | None, since: str, by_address: 
         click.echo("Older denials are left out: name a user, or shorten --since.", err=True)
     if silent := answer["silent_nodes"]:
         nodes = ", ".join(map(str, silent))
-        reason = f"the denials of node {nodes} are missing: it does not answer, or runs an older version"
+        reason = f"the denials of node {nodes} are missing: it does not answer"
         raise ClientFailed(reason, FailureKind.UNREACHABLE)
 
 

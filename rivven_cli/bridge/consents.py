@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from datetime import UTC, datetime
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
@@ -21,6 +20,7 @@ from rivven_cli.output import (
     yes_option,
 )
 from rivven_cli.session import CliSession, pass_session
+from rivven_cli.times import time_text
 from rivven_cli.unit_options import DURATION_MS
 from rivven_client.admin import rest
 
@@ -31,8 +31,7 @@ _COLUMNS = ("name", "state", "region", "topics", "groups", "unmask", "giver", "e
 
 
 def _row(consent: ConsentInfo) -> dict[str, Any]:
-    expires = datetime.fromtimestamp(consent["expires_at_ms"] // 1000, UTC)
-    return {**consent, "expires": f"{expires:%Y-%m-%dT%H:%M:%SZ}"}
+    return {**consent, "expires": time_text(consent["expires_at_ms"])}
 
 
 def _split_at_commas(given: tuple[str, ...]) -> list[str]:

@@ -26,7 +26,7 @@ def unsaved_trail_warnings(session: CliSession, nodes: Sequence[int]) -> list[st
     """Returns a warning for each of these nodes whose disk has audit lines that are not saved."""
     try:
         trails = rest.audit_trails(session.admin)["items"]
-    except ClientFailed:  # A node of 0.6.0 keeps no notes of copies.
+    except ClientFailed:
         return [f"the audit trail of node {node} is on its disk, and may not be saved" for node in nodes]
     return [
         trail["unsaved"]

@@ -115,7 +115,7 @@ def explain_running_moves(found: ClusterInfo) -> tuple[str, str] | None:
     moving, stalled = found.get("moving"), found.get("stalled")
     if not (found["quorum"] and moving and moving["count"]):
         return None
-    if stalled is None or stalled["count"]:  # An older broker does not report stalled moves.
+    if stalled is None or stalled["count"]:
         return None
     return (
         f"partitions whose new replicas are still being copied: {format_count(**moving)}",

@@ -6,7 +6,6 @@ import signal
 import time
 from contextlib import closing, suppress
 from dataclasses import asdict, replace
-from datetime import UTC, datetime
 from typing import TYPE_CHECKING, Any, Final, cast, get_args
 
 import click
@@ -33,6 +32,7 @@ from rivven_cli.progress import Progress
 from rivven_cli.session import CliSession, pass_session
 from rivven_cli.shell_completion import groups
 from rivven_cli.shell_completion import topics as topics_known
+from rivven_cli.times import time_text
 from rivven_cli.unit_options import convert_setting_units
 from rivven_client.admin import rest
 from rivven_client.failures import ClientFailed, FailureKind
@@ -50,7 +50,6 @@ if TYPE_CHECKING:
 _Row = dict[str, Any]
 
 DEAD_LETTER_TOPIC = "errors.deadletterqueue.topic.name"
-_LAST_DATE_S = 253_402_300_799
 _OFFSET_COLUMNS: Final = ("topic", "partition", "committed", "end", "lag")
 
 streams_option = click.option(
@@ -108,7 +107,7 @@ def describe(session: CliSession, name: str, streams: bool, all_settings: bool, 
         if all_settings or sees_group_settings(session.connection, name):
             own, everything = group_settings(session.connection, name)
             settings = everything if all_settings else own
-    except ClientFailed as failure:  # Settings need a right of their own, and older brokers have none.
+    except ClientFailed as failure:  # Settings need a right of their own, and an older Kafka has none.
         if all_settings or failure.kind not in (FailureKind.DENIED, FailureKind.INVALID):
             raise
     try:
@@ -190,15 +189,15 @@ def _warn_of_denied_consumers(session: CliSession, name: str) -> None:
 def _show_jobs(jobs: _Row) -> None:
     click.echo()
     due = {}
-    if (due_ms := jobs["next_due_ms"]) is not None:  # A producer may have chosen any date.
-        due["next due"] = (
-            f"{datetime.fromtimestamp(min(due_ms // 1000, _LAST_DATE_S), UTC):%Y-%m-%dT%H:%M:%SZ}"
-        )
+    if (due_ms := jobs["next_due_ms"]) is not None:
+        due["next due"] = time_text(due_ms)
     lost = ["lost"] if jobs["lost"] else []
     states = "waiting", "delayed", "running", "retrying", "dead", "unwritten", *lost
     show_rows("table", [jobs | due], (*states, *due))
     if lost:
         warn(f"warning: jobs were removed from their topic before they ran, as by retention: {jobs['lost']}")
+    if jobs["masked_reason"]:
+        warn(f"warning: {jobs['masked_reason']}")
     if jobs["unwritten_reason"]:
         warn(f"warning: dead letters cannot be written: {jobs['unwritten_reason']}")
     if jobs["full"]:

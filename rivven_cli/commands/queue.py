@@ -37,7 +37,7 @@ def queue() -> None:
 @click.option(
     "--refuse-masked",
     is_flag=True,
-    help="Give a worker no job while a mask applies to it (share.jobs.masked=refuse).",
+    help="Also hold back the jobs of a topic that is masked on write (share.jobs.masked=refuse).",
 )
 @dry_run_option
 @output_option

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from datetime import UTC, datetime
 from typing import TYPE_CHECKING, Any
 
 import click
@@ -12,6 +11,7 @@ from rivven_cli.exits import CommandFailed, Exit
 from rivven_cli.live_sessions import LiveSessions
 from rivven_cli.output import confirm, dry_run_option, output_option, report_done, show_rows, warn, yes_option
 from rivven_cli.session import CliSession, pass_session
+from rivven_cli.times import time_text
 from rivven_shared.names import without_type
 from rivven_shared.names.principals import denial_key
 
@@ -100,7 +100,11 @@ def _show_sessions(output: str, rows: list[dict[str, Any]]) -> None:
 
 
 def _row(live: SessionInfo) -> dict[str, Any]:
-    return {**live, "connected": _time(live["connected_at_ms"]), "expires": _time(live["expires_at_ms"])}
+    return {
+        **live,
+        "connected": time_text(live["connected_at_ms"]),
+        "expires": time_text(live["expires_at_ms"]),
+    }
 
 
 def _require_open(everywhere: LiveSessions, ids: list[str]) -> None:
@@ -115,9 +119,3 @@ def _matches_filter(live: SessionInfo, principal: str) -> bool:
 def _principal(text: str) -> str:
     """Converts ``user:x``, ``User:x`` or ``x`` to the principal as the broker writes it."""
     return f"User:{without_type('user', text)}"
-
-
-def _time(milliseconds: int | None) -> str | None:
-    if milliseconds is None:
-        return None
-    return datetime.fromtimestamp(milliseconds / 1000, UTC).strftime("%Y-%m-%dT%H:%M:%SZ")

@@ -28,6 +28,7 @@ from rivven_cli.output import (
 )
 from rivven_cli.session import CliSession, pass_session
 from rivven_cli.shell_completion import topics
+from rivven_cli.times import time_text
 from rivven_cli.unit_options import Instant, convert_setting_units, print_parsed_time
 from rivven_client.admin import rest
 from rivven_client.failures import ClientFailed, FailureKind
@@ -136,7 +137,6 @@ def list_(session: CliSession, internal: bool, deleted: bool, output: str) -> No
 
 
 def _list_deleted(session: CliSession, output: str) -> None:
-    from rivven_cli.topic_restore import time_text
     from rivven_client.admin.deleted_topics import deleted_topics
 
     rows = [

@@ -16,6 +16,7 @@ import click
 from rivven.text import hide_tokens, json_text
 from rivven_cli.debug.nodes import DebugNodes
 from rivven_cli.exits import CommandFailed, Exit
+from rivven_cli.times import time_text
 from rivven_client.admin import rest
 from rivven_client.failures import FailureKind
 
@@ -42,7 +43,7 @@ def gather(nodes: DebugNodes, now: datetime) -> tuple[dict[str, Any], dict[str, 
     for failure in failures.values():
         if failure.kind is FailureKind.DENIED and not answers:
             raise failure
-    # An older node still serves its metrics, and so does one that isolation has stopped.
+    # A node that isolation has stopped still serves its metrics.
     metrics, _ = nodes.ask_directly(failures, rest.metrics)
     files, rows = {"cluster.json": hide_tokens(_json(nodes.status))}, []
     for node in nodes.ids:
@@ -64,7 +65,7 @@ def gather(nodes: DebugNodes, now: datetime) -> tuple[dict[str, Any], dict[str, 
         version = None if member is None else member.get("version")
         rows.append({"id": node, "version": version, "problems": problems, "files": sorted(own)})
     summary = {
-        "created": f"{now:%Y-%m-%dT%H:%M:%SZ}",
+        "created": time_text(int(now.timestamp()) * 1000),
         "command": {"rivven": __version__, "python": platform.python_version()},
         "cluster_id": nodes.status["cluster_id"],
         "nodes": rows,

@@ -11,6 +11,7 @@ import click
 from rivven_cli.exits import CommandFailed, Exit
 from rivven_cli.output import output_option, report_done, show_rows, warn
 from rivven_cli.session import CliSession, pass_session
+from rivven_cli.times import time_text
 from rivven_cli.unit_options import Time
 from rivven_client.admin import rest
 
@@ -135,7 +136,7 @@ def _change_and_show_levels(
     if not answers:
         raise next(iter(failures.values()))
     rows = [
-        {"node": node, **logger, "falls_back": _time(logger["falls_back_at_ms"])}
+        {"node": node, **logger, "falls_back": time_text(logger["falls_back_at_ms"])}
         for node, answer in answers.items()
         for logger in answer["loggers"]
         if not shown or logger["logger"] in shown
@@ -146,9 +147,3 @@ def _change_and_show_levels(
         raise CommandFailed(
             reason, "see `rivven cluster status`, or choose nodes with --node", Exit.UNREACHABLE
         )
-
-
-def _time(milliseconds: int | None) -> str | None:
-    if milliseconds is None:
-        return None
-    return f"{datetime.fromtimestamp(milliseconds / 1000, UTC):%Y-%m-%dT%H:%M:%SZ}"

@@ -13,7 +13,7 @@ import click
 
 from rivven_cli.erase.data_subjects import NamedPeople
 from rivven_cli.output import advice_text, show_rows, warn
-from rivven_cli.topic_restore import time_text
+from rivven_cli.times import time_text
 
 if TYPE_CHECKING:
     from rivven_client.erasure.near_misses import NearMiss

@@ -102,6 +102,8 @@ class _JsonText:
 
     def __init__(self) -> None:
         self.rest = ""
+        self.lines_before = 0
+        """The number of line ends before `rest`."""
         self.state = "outside"
         """The parser's position: outside an array, or in one just `opened`, after an `element` or after a
         `comma`.
@@ -122,13 +124,16 @@ class _JsonText:
                 case "element", ",":
                     self.state, at = "comma", at + 1
                 case "element", _:
-                    raise ValueError("a comma is missing between the elements of the array")
+                    raise json.JSONDecodeError(
+                        "a comma is missing between the elements of the array", text, at
+                    )
                 case _:
                     if (end := _end_of_value(text, at, ended)) is None:
                         break
                     yield _STRING_OR_SPACE.sub(r"\1", text[at:end]).encode()
                     self.state, at = "outside" if self.state == "outside" else "element", end
         self.rest = text[at:]
+        self.lines_before += text.count("\n", 0, at)
         if ended and self.state != "outside":
             raise ValueError("the array has no closing bracket")
         if len(self.rest) > LINE_BYTES_MAX:
@@ -144,7 +149,7 @@ def _end_of_value(text: str, at: int, ended: bool) -> int | None:
     except json.JSONDecodeError as error:
         # The decoder points at the start of a cut string, word or escape.
         if ended or not (error.msg.startswith("Unterminated") or len(text) - error.pos < 16):
-            raise ValueError(error.msg.removesuffix(" at").removesuffix(" starting")) from None
+            raise
         return None
     return None if not ended and text[end - 1].isdigit() and _NUMBER_MAY_GO_ON.match(text, end) else end
 
@@ -165,7 +170,10 @@ def json_values(chunks: Iterator[bytes], name: str) -> Iterator[list[bytes]]:
             values.extend(text.values(ended=ended))
         except ValueError as error:
             yield values
-            reason = "save it as UTF-8" if isinstance(error, UnicodeError) else error
+            reason = "save it as UTF-8" if isinstance(error, UnicodeError) else str(error)
+            if isinstance(error, json.JSONDecodeError):
+                fault = error.msg.removesuffix(" at").removesuffix(" starting")
+                reason = f"line {text.lines_before + error.lineno}: {fault}"
             raise click.UsageError(
                 f"{name} is not JSON after {count + len(values)} values: {reason}."
             ) from None
@@ -185,6 +193,8 @@ class _Table:
         """Whether the user has named the header's line, or has been warned that it may be a title."""
         self.has_rows = False
         self.separator = ""
+        self.is_spaced = False
+        """Whether the header has a space after each separator. Such spaces are then no part of any cell."""
         self.columns: list[str] = []
         self.begun: list[str] = []
         """The lines read so far of a CSV row whose quoted cell continues on the next line."""
@@ -204,6 +214,8 @@ class _Table:
             self.separator = told[1] if told else guess_separator(line)
             if told:
                 return None
+        if not self.columns and not self.begun:
+            self.is_spaced = 0 < line.count(self.separator) == line.count(self.separator + " ")
         self.size = len(line) + 1 + (self.size if self.begun else 0)
         self.begun.append(line + "\n")
         if self.size > LINE_BYTES_MAX:
@@ -211,7 +223,9 @@ class _Table:
         if len(self.begun) > 1 and '"' not in line.replace('""', ""):
             return None
         try:
-            cells = next(csv.reader(self.begun, delimiter=self.separator, strict=True))
+            cells = next(
+                csv.reader(self.begun, delimiter=self.separator, skipinitialspace=self.is_spaced, strict=True)
+            )
         except csv.Error as error:
             if "unexpected end of data" in str(error):
                 return None

@@ -115,7 +115,7 @@ def _refuse_two_commands(service: Service, shipped: str) -> None:
 
 
 def _warn_without_cluster_id_file(service: Service) -> None:
-    """The key is not added, because 0.7.0 would refuse it after a downgrade."""
+    """The key is not added, because the configuration is the operator's."""
     config = service.etc / CONFIG_NAME
     if config.exists() and not re.search(rb"(?m)^[^#\n]*\bcluster_id_file\b", config.read_bytes()):
         warn(

@@ -13,6 +13,7 @@ from click.core import ParameterSource
 from rivven_cli.data_directory import load_config
 from rivven_cli.exits import CommandFailed, Exit
 from rivven_cli.output import output_option, show_one, show_rows
+from rivven_cli.times import time_text
 from rivven_cli.unit_options import DURATION_DAYS
 
 if TYPE_CHECKING:
@@ -171,7 +172,7 @@ def verify_config(file: Path, trust: Path | None, within: float, output: str) ->
 
 def format_time(moment: datetime) -> str:
     """Formats a time in UTC, to the second."""
-    return moment.strftime("%Y-%m-%dT%H:%M:%SZ")
+    return time_text(int(moment.timestamp()) * 1000)
 
 
 def certificate_row(facts: CertificateFacts) -> dict[str, object]:

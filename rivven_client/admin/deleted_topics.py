@@ -19,8 +19,7 @@ def deleted_topics(api: AdminApi) -> list[DeletedTopic]:
 def restore_topic(
     api: AdminApi, name: str, new_name: str | None, topic_id: str | None, allow_new_readers: bool = False
 ) -> RestoredTopic:
-    # An older broker refuses a field that it does not know.
-    body = {"name": new_name, "id": topic_id, **({"allow_new_readers": True} if allow_new_readers else {})}
+    body = {"name": new_name, "id": topic_id, "allow_new_readers": allow_new_readers}
     return rest.restore_topic(api, name, body=body)
 
 

@@ -95,6 +95,8 @@ class JobsInfo:
     unwritten_reason: str | None
     lost: int | None = None
     """Jobs that were removed from their topic before they were done, and have no dead letter yet."""
+    masked_reason: str | None = None
+    """Why a mask keeps jobs from a worker, and what helps."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -152,7 +154,7 @@ def group_from_api(connection: Connection, group: str) -> GroupInfo | None:
         )
         for row in found["offsets"]
     )
-    counts: Any = found.get("jobs")  # An older broker has none.
+    counts: Any = found.get("jobs")
     jobs = JobsInfo(*(counts.get(each.name) for each in fields(JobsInfo))) if counts else None
     state, node = found["state"].lower(), f"node {found['coordinator']}"
     return GroupInfo(group, state, "", node, members, offsets, found["kind"], jobs)

@@ -195,7 +195,7 @@ def _confirm_equal_ids(plan: ImportPlan, target: RegistryApi) -> None:
             if failure.kind is FailureKind.DENIED:  # An import with nothing to copy needs no permission.
                 label = _context_label(context)
                 plan.not_copied.append(f"the equal ids of {label} are not confirmed: {failure.reason}")
-            elif failure.kind is not FailureKind.NOT_FOUND:  # An older broker has no such warning.
+            elif failure.kind is not FailureKind.NOT_FOUND:  # Another registry lacks the route.
                 raise
 
 

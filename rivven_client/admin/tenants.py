@@ -63,10 +63,7 @@ def _initial_admin_fields(
 
 
 def trail_limits(days: int | None, size: int | None) -> dict[str, int]:
-    """Returns the request fields for a tenant's audit retention.
-
-    Unset ones are omitted: older brokers refuse null.
-    """
+    """Returns the request fields for a tenant's audit retention, without those that are not set."""
     return {name: value for name, value in (("audit_days", days), ("audit_bytes", size)) if value is not None}
 
 

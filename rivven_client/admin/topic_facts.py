@@ -6,11 +6,15 @@ The commands that use this also work without that API, and against Apache Kafka.
 from __future__ import annotations
 
 from dataclasses import dataclass
+from typing import TYPE_CHECKING
 
 from rivven_client.admin import rest
 from rivven_client.admin.http import AdminApi
 from rivven_client.connection import Connection
 from rivven_client.failures import ClientFailed, FailureKind
+
+if TYPE_CHECKING:
+    from rivven_shared.admin_answers import TransformInfo
 
 _REFUSALS_OF_DELETION = ("INVALID_TOPIC_EXCEPTION", "POLICY_VIOLATION", "TOPIC_DELETION_DISABLED")
 """Those that hold for every caller. The Admin API may know the user by another credential."""
@@ -29,7 +33,7 @@ def side_question_seconds(connection: Connection) -> float:
 
 
 def fetch_topic_facts(connection: Connection, name: str) -> TopicFacts:
-    """Returns no facts if the API cannot be asked. An older broker gives only the size."""
+    """Returns no facts if the API cannot be asked."""
     if not connection.profile.admin_url:
         return TopicFacts()
     try:
@@ -48,6 +52,16 @@ def fetch_local_starts(connection: Connection, name: str) -> dict[int, int]:
     except ClientFailed:
         return {}
     return {part["partition"]: part["local"] for part in found if part["local"] >= 0}
+
+
+def fetch_transforms(connection: Connection) -> list[TransformInfo]:
+    """Returns the transforms that the user may list, or none if the API cannot be asked."""
+    if not connection.profile.admin_url:
+        return []
+    try:
+        return list(rest.list_transforms(_impatient_api(connection)))
+    except ClientFailed:
+        return []
 
 
 def check_deletion_on_broker(connection: Connection, name: str) -> None:

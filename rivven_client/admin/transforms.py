@@ -102,7 +102,7 @@ class TransformCalls(Calls):
         about the input topic with the id `input_id`.
         """
         body = {"serial": serial, "runner": runner, "event": event, "reason": reason}
-        if regression:  # Older nodes refuse the key.
+        if regression:
             body["regression"] = True
         of_input = {"input_id": input_id, "partitions": partitions, "end_offset": end_offset}
         body |= {key: value for key, value in of_input.items() if value is not None}

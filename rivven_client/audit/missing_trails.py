@@ -43,7 +43,7 @@ def missing_trail_text(lack: Item) -> str:
 
 
 def known_trails(nodes: NodeFinder) -> list[KnownTrail]:
-    """Returns the cluster's trails from the first node that lists them. Nodes of 0.6.0 and older do not."""
+    """Returns the cluster's trails from the first node that lists them."""
     for api in nodes.apis.values():
         try:
             return list(rest.audit_trails(api)["items"])

@@ -1,7 +1,8 @@
 """A backend for `django.tasks` on work queues, and the app with its worker. Needs the extra `django`.
 
-`backend` queues tasks and reads their results, and `worker` runs them. What both need is in `options`
-(the settings), `clients` (the connections), `task_lookup` (the tasks) and `serialization` (the formats).
+`backend` queues tasks and reads their results, `commit_sends` holds them until a commit, and `worker` runs
+them. What backend and worker both need is in `options` (the settings), `clients` (the connections),
+`task_lookup` (the tasks) and `serialization` (the formats).
 """
 
 from rivven_shared.extras import CLIENT_PACKAGES, importing

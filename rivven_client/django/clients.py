@@ -213,7 +213,7 @@ def clients_of(alias: str, options: BackendOptions) -> BackendClients:
 
 def _check_queue(connection: Connection, queue: str) -> bool:
     """Raises Refused unless `queue` is a work queue. Returns whether its group could be checked too."""
-    remedy = f"rivven queue create {queue} --refuse-masked"
+    remedy = f"rivven queue create {queue}"
     settings = None
     with _hint_create_command(remedy):
         partition_numbers(connection, queue)

@@ -18,8 +18,9 @@ _PHONE_DIGITS_MIN = 7
 _DIGITS_MAX = 24
 
 _BLANKS = " \u00a0\u2009\u202f"
+_SEPARATED_THREE = re.compile(rf"([.,'\u2019{_BLANKS}])[0-9]{{3}}")
 _THOUSANDS = re.compile(
-    rf"(?<![0-9])(?<![0-9][.,])([1-9][0-9]{{0,2}}([.,'\u2019{_BLANKS}])[0-9]{{3}}(?:\2[0-9]{{3}})*)"
+    rf"(?<![0-9])(?<![0-9][.,])([1-9][0-9]{{0,2}}{_SEPARATED_THREE.pattern}(?:\2[0-9]{{3}})*)"
     r"(?:(?!\2)[.,]0+)?(?![.,]?[0-9])"
 )
 _GROUPS = re.compile(rf"[0-9]+(?:[{_BLANKS}()./\-\u2010-\u2013]{{1,3}}[0-9]+)*")
@@ -39,11 +40,17 @@ def digits_of(identifier: str) -> str | None:
     return digits if shortest <= len(digits) <= _DIGITS_MAX else None
 
 
-def digit_runs_in(text: str) -> Iterator[str]:
-    """Yields the digits of each number that a text may hold."""
+def digit_runs_in(text: str, digits_max: int) -> list[str]:
+    """Returns the digits of each number that a text may hold. It may skip those of more than `digits_max`."""
     if text.isdigit():
-        yield text.lstrip("0")
-        return
+        return [text.lstrip("0")]
+    runs = list(_phone_numbers_in(text)) if digits_max >= _PHONE_DIGITS_MIN else []
+    if _SEPARATED_THREE.search(text):  # This part is far quicker to look for than the whole.
+        runs += [_digits(thousands[1]) for thousands in _THOUSANDS.finditer(text)]
+    return runs
+
+
+def _phone_numbers_in(text: str) -> Iterator[str]:
     for run in _GROUPS.findall(text.replace(TRUNK_PREFIX, " ")):
         if len(run) < _PHONE_DIGITS_MIN or _DATE_OR_FRACTION.match(run):
             continue
@@ -55,8 +62,6 @@ def digit_runs_in(text: str) -> Iterator[str]:
                 break
             if len(digits) >= _PHONE_DIGITS_MIN:
                 yield digits
-    for thousands in _THOUSANDS.finditer(text):
-        yield _digits(thousands[1])
 
 
 def is_same_phone_number(text: str, identifier: str) -> bool:

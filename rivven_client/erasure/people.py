@@ -78,14 +78,15 @@ def values_in(node: Any, path: str) -> Iterator[Any]:
     elif isinstance(node, (tuple, dict)):
         if not path and (number := decimal_in(node)) is not None:
             yield number
+        takes_all, may_wrap = path[:2] in ("*", "*."), len(node) == 1
         for name, inner in node.items() if isinstance(node, dict) else node:
             if path == "~":
                 yield name
-            elif path[:2] in ("*", "*."):
+            elif takes_all:
                 yield from values_in(inner, path[2:])
-            elif path and (path == name or path.startswith(f"{name}.")):  # A name may have dots itself.
+            elif path and name in path and f"{path}.".startswith(f"{name}."):  # A name may have dots itself.
                 yield from values_in(inner, path[len(name) + 1 :])
-            elif len(node) == 1 and name in WRAPPERS:
+            elif may_wrap and name in WRAPPERS:
                 yield from values_in(inner, path)
     elif not path:
         yield node

@@ -164,16 +164,10 @@ class RecordSearch:
             if name not in self._results:
                 why = "you may not read it unmasked" if self._follows else "it was not searched"
                 plan.copies.append(f"the dead-letter topic {name}, perhaps: {why}")
-        # Letters may be about letters, so a topic is read again if one of its origins has gained matches.
-        left, origins = sorted(self._results, key=letters.__contains__), dict[str, set[str]]()
-        while left:
-            result = self._results[name := left.pop(0)]
-            before = result.records
-            origins[name] = self._scan(result, progress)
-            if result.records > before:
-                left += [
-                    other for other, met in origins.items() if name in met and other not in (name, *left)
-                ]
+        try:
+            self._scan_all(sorted(self._results, key=letters.__contains__), progress)
+        finally:
+            self._finder.forget()
         if self._follows:
             plan.letter_topics = [each for each in self._results.values() if each.followed]
         plan.topics = [t for t in self._results.values() if not t.followed or t.records or t.undecodable]
@@ -220,6 +214,18 @@ class RecordSearch:
             made = RecordMatcher(self._connection, topic, self._people, self._payloads, self._context)
             self._matchers[topic] = made
         return self._matchers[topic]
+
+    def _scan_all(self, left: list[str], progress: OnProgress) -> None:
+        # Letters may be about letters, so a topic is read again if one of its origins has gained matches.
+        origins: dict[str, set[str]] = {}
+        while left:
+            result = self._results[name := left.pop(0)]
+            before = result.records
+            origins[name] = self._scan(result, progress)
+            if result.records > before:
+                left += [
+                    other for other, met in origins.items() if name in met and other not in (name, *left)
+                ]
 
     def _scan(self, result: TopicMatches, progress: OnProgress) -> set[str]:
         """Reads one topic, and replaces its earlier matches.

@@ -12,10 +12,9 @@ from confluent_kafka.admin import OffsetSpec
 
 from rivven_client.admin.topics import list_topics, offsets_at
 from rivven_client.connection import Connection
-from rivven_client.consumer.record_reader import readable_ends
+from rivven_client.consumer.record_reader import UNMASKED_READER, readable_ends
 from rivven_client.failures import ClientFailed, FailureKind
 from rivven_client.tables.range_reader import (
-    UNMASKED_READER,
     MaskedTopic,
     OnProgress,
     OutOfRange,

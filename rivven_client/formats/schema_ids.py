@@ -27,7 +27,7 @@ def split_id(
     content: bytes, headers: Iterable[tuple[str, bytes | None]] = (), part: str = "value"
 ) -> tuple[SchemaId, bytes] | None:
     """Returns the schema id and the payload, or None if there is no id. The last id header counts."""
-    header = dict(headers).get(id_header(part))
+    header = dict(headers).get(id_header(part)) if headers else None
     marked = content if header is None else header
     size = _MARK_BYTES.get(marked[:1])
     if size is None or len(marked) < size:

@@ -8,7 +8,7 @@ Terms:
 - A delivery is *unexplained* if this worker has not seen it fail. Its lock has expired, or another worker has
   released it. A job that keeps raising exceptions in this worker has no unexplained deliveries.
 - The broker *insures* a worker's lock on a last delivery. If that lock expires, the job gets a *spare
-  delivery*, beyond the group's limit. It needs share.jobs.enable, and a broker of 0.6.0.
+  delivery*, beyond the group's limit. It needs share.jobs.enable.
 - A *suspect* is a job in its last delivery whose unexplained deliveries are half of the limit, or a job in a
   spare delivery. Before its last delivery a crash costs a job little, and most such jobs have only raised
   exceptions in another worker.

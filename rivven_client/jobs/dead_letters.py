@@ -464,7 +464,7 @@ class LetterRun:
         """
         self._facts = await self._masks(self._topic)
         self._letters_erasable = bool((await self._masks(self._source)).get("erasable"))
-        if not (partitions and self._facts.get("compacted", True)):  # An older broker does not say.
+        if not (partitions and self._facts.get("compacted", True)):
             return
         present = await self._logs.ranges(self._topic, committed=False)
         for partition in partitions:

@@ -40,7 +40,7 @@ class Delayed(dict[str, Any]):
     due_ms: int
     sent_ms: int
     timestamp_ms: int
-    """The record's timestamp, but at most `sent_ms`: a broker of 0.7.0 counts a later one as the present."""
+    """The record's timestamp, but at most `sent_ms`."""
 
 
 def with_delay_header(options: dict[str, Any], delay: float | timedelta) -> dict[str, Any]:

@@ -45,7 +45,7 @@ if TYPE_CHECKING:
 
 PREFIX = "rivven-notes/1 "
 INSURE = "insure"
-"""The text of a renewal that insures its lock. A broker of 0.5.0 ignores it."""
+"""The text of a renewal that insures its lock."""
 BATCH_CHARACTERS = 16_000
 CAUSE_CHARACTERS = 1_000
 RENEW_SHARE = 2 / 3

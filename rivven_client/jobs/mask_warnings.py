@@ -1,8 +1,8 @@
 """Tells a worker's operator that the worker's jobs are masked.
 
-The broker alone refuses masked jobs: to a group with share.jobs.masked=refuse, and to a member with the
-client id `UNMASKED_WORKER`. It decides at each read, so nothing here has to be quick to be safe. This module
-only asks the broker about masks, in order to warn, and to tell such a refusal from a missing right.
+The broker alone refuses masked jobs: as a queue's share.jobs.masked says, and to a member with the client id
+`UNMASKED_WORKER`. It decides at each read, so nothing here has to be quick to be safe. This module only asks
+the broker about masks, in order to warn, and to tell such a refusal from a missing right.
 
 The questions come from a thread of their own, so that a slow answer holds up no job.
 An idle worker asks none.
@@ -29,15 +29,11 @@ WAKE_S = 0.2
 ASK_EVERY_S = 2.0
 ANSWER_S = 5.0
 UNANSWERED_S = 600.0
-"""How long a worker does not ask a broker that has refused the question, as Kafka and Rivven 0.5.0 do."""
+"""How long a worker does not ask a broker that has refused the question, as Kafka does."""
 KEEP_CONNECTION_S = 30.0
 
-UNEXPLAINED_REFUSAL = (
-    "the worker has refuse_masked, and either lacks Read on its topic, or a broker of 0.5.0 has a mask on "
-    "it: grant Read, grant unmask on the rule, or lift the mask"
-)
 
-_UPGRADE = "the broker does not tell of masks, so upgrade it to Rivven 0.6.0"
+_NOT_TOLD = "the broker does not tell of masks"
 _RESOURCE = "rivven:masks:"
 _REMEDIES = {
     "read": "{topic} is masked for this login: grant it unmask on the rule, or lift the mask",
@@ -120,7 +116,7 @@ class MaskWatch:
         except (NotAllowed, Refused) as refusal:
             _log.info("the broker does not tell whether jobs are masked: %s", refusal)
             if self._refuses:
-                self._warn("refuse_masked cannot refuse jobs that are masked on write", _UPGRADE)
+                self._warn("refuse_masked cannot refuse jobs that are masked on write", _NOT_TOLD)
             self._disconnect()
             return UNANSWERED_S
         except ClientFailed:  # The members warn of a broker that does not answer.
@@ -140,9 +136,9 @@ class MaskWatch:
                 self._connection.refresh()
                 found = []
                 for topic in self._topics:
-                    masked = topic_settings(self._connection, _RESOURCE + topic)[1].get("masked", "")
-                    if masked in _REMEDIES:
-                        found.append(_REMEDIES[masked].format(topic=topic))
+                    told = topic_settings(self._connection, _RESOURCE + topic)[1]
+                    kinds = {told.get("masked"), "read" if told.get("masked.on.read") == "true" else None}
+                    found += [text.format(topic=topic) for kind, text in _REMEDIES.items() if kind in kinds]
                 self._masks, self._asked_at = "; ".join(found), _now()
             return self._masks
 

@@ -263,7 +263,12 @@ class Producer(_Producing, Generic[Sendable]):
         callback = MethodType(self._answer, answer)
         if headers is not None or partition is not None or timestamp_ms is not None or delay is not None:
             sender.begin(topic, value, key, record_options(headers, partition, timestamp_ms, delay), callback)
-        elif sender.is_direct and sender.dump is None:
+        elif (
+            sender.is_direct
+            and sender.dump is None
+            and isinstance(topic, str)
+            and topic in sender.direct_topics
+        ):
             try:  # This is the fast path of `begin`, whose call would be a fifth of the work here.
                 sender.produce(topic, value, key, ANY_PARTITION, callback)
                 sender.handed_over += 1

@@ -19,7 +19,7 @@ import pyarrow as pa
 from confluent_kafka import Message
 
 from rivven_client.admin.groups import target_offsets
-from rivven_client.consumer.record_reader import readable_ends
+from rivven_client.consumer.record_reader import UNMASKED_READER, readable_ends
 from rivven_client.failures import ClientFailed
 from rivven_client.formats.registry import in_context
 from rivven_client.formats.schema_ids import SchemaId
@@ -28,7 +28,7 @@ from rivven_client.tables import columns
 from rivven_client.tables.column_uses import How, Uses
 from rivven_client.tables.columns import TEXT, UNKNOWN, Path, Type
 from rivven_client.tables.field_statistics import Census
-from rivven_client.tables.range_reader import UNMASKED_READER, MaskedTopic, RangeReader, Ranges
+from rivven_client.tables.range_reader import MaskedTopic, RangeReader, Ranges
 from rivven_client.tables.record_decoding import (
     NOT_JSON,
     bytes_to_text,

@@ -11,7 +11,7 @@ from rivven_connect.postgres.database import Database, addition_sql
 from rivven_connect.postgres.envelope import topic_of
 from rivven_connect.postgres.names import is_pattern, matches, name_of, parts_of
 from rivven_connect.postgres.settings import PostgresSettings, SourceStopped, TableStopped
-from rivven_connect.postgres.source_table import MASK_BEFORE, SourceTable
+from rivven_connect.postgres.source_table import SourceTable
 from rivven_connect.postgres.standbys import sync_standby_warnings
 from rivven_shared.listing import first_few
 
@@ -121,13 +121,13 @@ def _partition_warnings(table: SourceTable) -> list[str]:
     if table.partitioned and not table.key:
         warnings.append(
             f"{table.name} has no primary key: give each new partition REPLICA IDENTITY FULL, or "
-            f"PostgreSQL refuses UPDATE and DELETE on it; {MASK_BEFORE}"
+            "PostgreSQL refuses UPDATE and DELETE on it"
         )
     if lacking := table.lacking_identity:
         warnings.append(
             f"the replica identity of {table.name} does not reach its partitions "
             f"{first_few(lacking, _PARTITIONS_NAMED)}, so their changes lack old values; set it "
-            f"on each, or ({MASK_BEFORE}) run for each: ALTER TABLE {lacking[0]} REPLICA IDENTITY FULL"
+            f"on each, or run for each: ALTER TABLE {lacking[0]} REPLICA IDENTITY FULL"
         )
     return warnings
 

@@ -15,8 +15,8 @@ from confluent_kafka.admin import OffsetSpec
 from rivven_client.admin.topics import create_topic, offsets_at, partition_numbers
 from rivven_client.administration import Admin
 from rivven_client.connection import Connection
+from rivven_client.consumer.record_reader import UNMASKED_READER
 from rivven_client.failures import ClientFailed, FailureKind
-from rivven_client.tables.range_reader import UNMASKED_READER
 from rivven_connect.config import SourceEntry
 from rivven_connect.masking import Masking, Unwritable
 from rivven_connect.postgres.checks import Findings, check_database
@@ -28,7 +28,7 @@ from rivven_connect.postgres.outbox import SourcePosition, denied_read
 from rivven_connect.postgres.settings import PostgresSettings, SourceStopped
 from rivven_connect.postgres.source import describe_outage
 from rivven_connect.postgres.standbys import absent_standby, failover_faults, has_standbys
-from rivven_connect.postgres.tables import FollowedTables, large_value_doubts
+from rivven_connect.postgres.tables import FollowedTables
 from rivven_connect.postgres.timeline import check_end, check_origin, check_slot, origin_of
 from rivven_connect.postgres.topic_states import TopicStates
 
@@ -81,7 +81,7 @@ def _run_checks(name: str, source: SourceEntry, admin: Admin | None) -> Iterator
         if not failed:
             topic = f"connect.{name}.position"
             stored = check_origin(_position(admin.connection, topic), origin, topic)
-            yield from (("warning", line) for line in _doubts(admin.connection, catalog, found, stored))
+            yield from (("warning", line) for line in _doubts(admin.connection, found, stored))
             if stored.lsn:
                 if not found.has_publication:
                     raise SourceStopped(f"the publication {publication} is gone; {START_OVER}")
@@ -147,14 +147,10 @@ def _check_broker(name: str, settings: PostgresSettings, found: Findings, admin:
         yield "ok", "the runner's user may write the source's topics and transactions"
 
 
-def _doubts(
-    connection: Connection, catalog: Database, found: Findings, stored: SourcePosition
-) -> Iterator[str]:
+def _doubts(connection: Connection, found: Findings, stored: SourcePosition) -> Iterator[str]:
     states = TopicStates(connection).read(
         [each for each in found.topics.values() if _exists(connection, each)]
     )
-    by_table = {table: states[topic] for table, topic in found.topics.items() if topic in states}
-    large = large_value_doubts(catalog, found, by_table, stored)
     for table, topic in found.topics.items():
         if (state := states.get(topic)) is None:
             yield doubt_of_future_topic(table, topic)
@@ -162,7 +158,6 @@ def _doubts(
         followed = stored.tables.get(table)
         if followed and (followed.fingerprint is None or followed.fingerprint.topic_id == state.id):
             yield from doubts_of_records(table, state, followed.snapshot_offsets, followed.flaws)
-        yield from large.get(table, ())
         yield from doubts_of_settings(table, state)
 
 

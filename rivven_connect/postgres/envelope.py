@@ -22,6 +22,12 @@ def topic_of(prefix: str, schema: str, table: str) -> str:
     return re.sub(r"[^A-Za-z0-9._-]", "_", f"{prefix}.{schema}.{table}")
 
 
+def with_old_values(before: Row | None, after: Row) -> list[str | Unsent | None]:
+    """Returns a change's new row, with those of its unchanged large values that the old row has."""
+    pairs = zip(before or after, after, strict=True)
+    return [old if new is UNCHANGED and old is not None else new for old, new in pairs]
+
+
 class BadRow(Unwritable):
     """A single row or change cannot be converted to a record. Other rows of the table are unaffected."""
 
@@ -104,8 +110,7 @@ class Envelope:
         if after is None:
             return self._deletion(old_key, before, [])
         if UNCHANGED in after:
-            pairs = zip(before, after, strict=True)
-            after = [old if new is UNCHANGED and old is not None else new for old, new in pairs]
+            after = with_old_values(before, after)
         key = self._key(after)
         if key == old_key:
             return [(key, self._value(op, before, after), [])]
@@ -130,12 +135,9 @@ class Envelope:
         """
         return row is None or all(row[field.column_index] is not None for field in self._keys)
 
-    def has_placeholder(self, before: Row | None, after: Row | None) -> bool:
-        """Whether the record of this change lacks an unchanged large value."""
-        if after is None or UNCHANGED not in after:
-            return False
-        unsent = (field.column_index for field in self._new if after[field.column_index] is UNCHANGED)
-        return any(before is None or not isinstance(before[index], str) for index in unsent)
+    def unsent_columns(self, row: Row) -> list[int]:
+        """Returns the indexes of the columns for which this row's record would have a placeholder."""
+        return [field.column_index for field in self._new if row[field.column_index] is UNCHANGED]
 
     def key_if_any(self, row: Row | None) -> bytes | None:
         try:

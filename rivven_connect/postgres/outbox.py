@@ -32,9 +32,9 @@ from rivven_client.admin.topics import (
     topic_settings,
 )
 from rivven_client.connection import Connection
+from rivven_client.consumer.record_reader import UNMASKED_READER
 from rivven_client.failure_codes import FailureCode
 from rivven_client.failures import ClientFailed, FailureKind, Unavailable, from_kafka_error
-from rivven_client.tables.range_reader import UNMASKED_READER
 from rivven_connect.postgres.database import START_OVER
 from rivven_connect.postgres.doubts import UNMASK
 from rivven_connect.postgres.envelope import Change
@@ -76,7 +76,7 @@ class FollowedTable(msgspec.Struct):
     membership: str = ""
     """The fingerprint of the table's place in the publication, from `Database.membership`."""
     constraint: int = 0
-    """The OID of the primary key. It is compared only if there is no `fingerprint`, as 0.7.0 does."""
+    """The OID of the primary key. It is compared only if there is no `fingerprint`."""
     leaves: dict[int, tuple[int, list[int]]] | None = None
     """The table's partitions, or the table itself, by OID: each with its data file and the transactions that
     attached it.

@@ -8,9 +8,6 @@ from rivven_connect.postgres.names import parts_of, quoted
 from rivven_connect.postgres.settings import TableStopped
 from rivven_connect.postgres.values import Column
 
-MASK_BEFORE = "with FULL, the broker's masks must also cover the old row in `before`"
-"""A part of each advice of REPLICA IDENTITY FULL: a mask on `after.email` suffices only without it."""
-
 
 class Harmful(TableStopped):
     """Publishing this table would make PostgreSQL refuse the application's UPDATE and DELETE on it."""
@@ -152,14 +149,14 @@ def identity_of(table: str, leaf: Relation, key: list[str], version: int) -> lis
             line = (
                 f"{leaf.sql} has no replica identity that holds its key, and PostgreSQL refuses UPDATE and "
                 "DELETE on a published table without one; give it a primary key as its identity, or "
-                f"({MASK_BEFORE}) run ALTER TABLE {leaf.sql} REPLICA IDENTITY FULL"
+                f"run ALTER TABLE {leaf.sql} REPLICA IDENTITY FULL"
             )
             raise TableStopped(table, line) if columns else Harmful(table, line)
         if not key:
             raise TableStopped(
                 table,
                 f"{table} has no key, so its records need the whole old rows of its partitions; give it a "
-                f"primary key, or ({MASK_BEFORE}) run: ALTER TABLE {leaf.sql} REPLICA IDENTITY FULL",
+                f"primary key, or run: ALTER TABLE {leaf.sql} REPLICA IDENTITY FULL",
             )
     if virtual := [name for name in columns if leaf.generated.get(name) == "v"]:
         raise Harmful(

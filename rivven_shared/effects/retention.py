@@ -209,7 +209,9 @@ def describe_creation(topic: str, settings: Settings) -> list[Effect]:
     if "delete" not in _parse_policy(settings.get(_POLICY)):
         return []
     kept = _format_value(_AGE, settings)
-    text = f"the topic {topic} keeps records for only {kept}; {_AGE} without a unit is in milliseconds"
+    text = f"the topic {topic} keeps records for only {kept}"
+    if age % 1000:  # Whole seconds were more likely written with a unit, as in 1m.
+        text += f"; {_AGE} without a unit is in milliseconds"
     return [Effect(topic, "deletes", 0, text)]
 
 

@@ -13,16 +13,29 @@ NAMES_SHOWN: Final = 10
 """Further groups, namespaces or topics are only counted."""
 
 
+def name_transforms(names: Collection[str]) -> str:
+    return f"the transform{'s' * (len(names) > 1)} {first_few(sorted(names), NAMES_SHOWN)}"
+
+
 def describe_deletion(
-    topic: str, records: int | None, readers: Collection[str], exported_to: Collection[str]
+    topic: str,
+    records: int | None,
+    readers: Collection[str],
+    exported_to: Collection[str],
+    transforms: Collection[str] = (),
 ) -> list[Effect]:
-    """Returns the effects of deleting a topic. `readers` are groups, and `exported_to` namespaces."""
+    """Returns the effects of deleting a topic. `readers` are groups, `exported_to` namespaces, and
+    `transforms` those that read or write it.
+    """
     found = [
         Effect(topic, "interrupts", None, f"the group {group} is reading {topic}")
         for group in sorted(readers)[:NAMES_SHOWN]
     ]
     if len(readers) > NAMES_SHOWN:
         text = f"the topic {topic} is read by {format_count(len(readers) - NAMES_SHOWN, 'more group')}"
+        found.append(Effect(topic, "interrupts", None, text))
+    if transforms:
+        text = f"deleting {topic} stops {name_transforms(transforms)}"
         found.append(Effect(topic, "interrupts", None, text))
     if exported_to:
         named = first_few(sorted(exported_to), NAMES_SHOWN)

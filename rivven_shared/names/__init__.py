@@ -13,6 +13,9 @@ from __future__ import annotations
 CACHE_PREFIX = "cache."
 """The name of a cache's topic begins with this, after the prefix of its namespace."""
 
+DEAD_LETTERS_PREFIX = "dlq."
+"""A queue's dead-letter topic has the queue's name after this, unless somebody chooses another name."""
+
 NAME_LENGTH_MAX = 1_024
 """The most characters in a resource's or member's name. No existing one is longer."""
 

@@ -36,6 +36,7 @@ PURE = (
     "rivven_shared.identity_keys",
     "rivven_shared.commit_topic_ids",
     "rivven_shared.job_delays",
+    "rivven_shared.key_placement",
     "rivven_shared.lag",
     "rivven_shared.lag_causes",
     "rivven_shared.listing",

@@ -25,7 +25,7 @@ def test_broker_expects_the_version_of_the_native_wheel_that_is_built():
 
 
 def test_upgrade_page_lists_the_git_commit_of_each_earlier_release_in_the_changelog():
-    newest, *earlier = re.findall(r"(?m)^## (\S+)", (ROOT / "CHANGELOG.md").read_text())
+    newest, *earlier = re.findall(r"(?m)^## (\d\S+)", (ROOT / "CHANGELOG.md").read_text())
     page = (ROOT / "docs/operate/upgrade.md").read_text()
     commits = dict(re.findall(r"(?m)^\| (\d+\.\d+\.\d+) \| ([0-9a-f]{8}) \|$", page))
     assert newest == __version__

@@ -20,7 +20,8 @@ USE_A_LOG = {
     "rivven.features.bridges.fetcher": "a bridge copies batches as a replica does",
     "rivven.features.bridges.partition_mirror": "a bridge copies batches as a replica does",
     "rivven.features.bridges.schema_samples": "it returns only the schema ids that records name",
-    "rivven.features.tiered_storage.backup.log_restore": "a restore writes logs before any client is served",
+    "rivven.features.tiered_storage.backup.log_restore": "it writes logs before any client is served",
+    "rivven.features.tiered_storage.compacted_download": "it only flushes a log that serves nobody yet",
     "rivven.features.erasure.bucket_objects": "it only drops cached pieces that an erasure has replaced",
     "rivven.features.tenants.audit.topics": "only the broker writes a tenant's audit topic",
 }

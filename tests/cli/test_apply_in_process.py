@@ -7,6 +7,7 @@ import pytest
 import yaml
 
 from rivven_cli.exits import Exit
+from rivven_client.admin import topics as topic_admin
 from tests.cli.in_process import Terminal, quick_broker
 from tests.features.data_rules.masks import mask
 from tests.shipped.registry import record
@@ -45,6 +46,15 @@ def apply(rivven):
 
 def names(rivven, route):
     return [item["name"] for item in api_of(rivven.broker).get(route)["items"]]
+
+
+def test_each_topic_is_compared_with_its_own_settings_across_several_requests(apply, monkeypatch):
+    monkeypatch.setattr(topic_admin, "TOPICS_PER_REQUEST", 2)
+    topics = [{"name": f"many-{n}", "config": {"retention.ms": f"{n + 1}h"}} for n in range(5)]
+    assert apply({"topics": topics}) == ["create topic"] * 5
+    assert apply({"topics": topics}) == []
+    topics[-1]["config"] = topics[0]["config"].copy()
+    assert apply({"topics": topics}) == ["change topic"]
 
 
 def test_changed_topic_gets_its_partitions_and_settings_and_cannot_shrink(rivven, apply):

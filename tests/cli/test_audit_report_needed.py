@@ -14,9 +14,7 @@ from tests.features.caches.web import web
 from tests.features.data_rules.masks import mask
 from tests.features.transforms import guests
 from tests.features.transforms.modules import import_module
-from tests.shipped.broker import ShippedBroker
 from tests.shipped.connection import Account
-from tests.shipped.earlier import FIFTH_RELEASE, program_of
 from tests.shipped.plain_logins import PlainLoginBroker
 from tests.shipped.tenants import admin_of, make_tenant, rivven_as
 from tests.shipped.waiting import until
@@ -319,17 +317,3 @@ def test_delegate_keeps_what_it_passes_on_and_a_tenants_report_needs_its_adminis
     assert [found[f"role:lead consume on topic:{name}"] for name in ("ship-a", "b")] == ["needed", "unused"]
     refused = rivven_as(broker, lead, "audit", "report")
     assert (refused.returncode, "ALTER on the whole tenant" in refused.stderr) == (12, True)
-
-
-@pytest.mark.nightly
-def test_report_of_a_released_broker_that_lists_no_needs_calls_nothing_unused(tmp_path):
-    broker = ShippedBroker(tmp_path / "broker")
-    broker.program = program_of(FIFTH_RELEASE, tmp_path)
-    with broker, admin_of(broker) as admin:
-        user_with(admin, "idle", {"topic:orders": ["consume"]})
-        admin.create_token("spare", owner="User:idle")
-        report = admin.audit_report()
-    rows = rows_of(report, "user:idle", "role:idle")
-    assert list(states(rows).values()) == ["cannot tell"] * 4
-    assert all("not known whether" in row["note"] for row in rows.values())
-    assert ["older than 0.6.0" in each["reason"] for each in report["left_out"]] == [True]

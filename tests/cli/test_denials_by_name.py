@@ -1,6 +1,5 @@
 """A denial holds for a subject in any spelling, and commands name the spellings that rules would miss."""
 
-import json
 from contextlib import ExitStack
 
 import pytest
@@ -14,7 +13,6 @@ from tests.conformance.client import Client, fresh
 from tests.conformance.web import web_of
 from tests.console.visitor import Visitor
 from tests.shipped.broker import ShippedBroker
-from tests.shipped.cluster import ShippedCluster
 from tests.shipped.tenants import admin_of, api_of, make_tenant
 
 pytestmark = pytest.mark.slow
@@ -205,16 +203,3 @@ def test_log_names_what_matches_nothing_in_a_tenant_and_in_a_reloaded_roles_file
     (broker.directory / "roles.yaml").write_text("roles: {}\nbindings: {readonly: {users: [ADMIN]}}\n")
     assert broker.logs("acme/prod, a Deny for User:Alice")
     assert broker.logs("user:ADMIN")
-
-
-def test_dry_runs_refuse_an_address_range_below_its_cluster_level(rivven, tmp_path):
-    acl = {"principal": "user:*", "resource": "topic:t", "actions": ["consume"], "host": "10.0.0.0/8"}
-    (tmp_path / "acls.yaml").write_text(f"acls: [{json.dumps(acl)}]\n")
-    create = "acl add --principal user:* --resource topic:t --action consume --deny --host 10.0.0.0/8"
-    cluster = ShippedCluster(tmp_path / "cluster", 1)
-    cluster.patch(1, "from rivven.cluster.metadata import nodes\nnodes.LEVELS = (1, 10)\n")
-    with cluster:
-        for words in create, f"apply -f {tmp_path / 'acls.yaml'}":
-            assert "level 11" in Terminal(cluster[1])(f"{words} --dry-run", Exit.REFUSED).err
-            assert "level" not in rivven(f"{words} --dry-run").err
-        assert "level 11" in Terminal(cluster[1])(create, Exit.REFUSED).err

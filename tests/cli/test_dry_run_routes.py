@@ -8,10 +8,8 @@ import pytest
 from rivven_cli.exits import Exit
 from rivven_client.failures import ClientFailed
 from tests.features.transforms.modules import import_module
-from tests.shipped.broker import ShippedBroker
 from tests.shipped.cluster import ShippedCluster
 from tests.shipped.connection import Account
-from tests.shipped.earlier import THIRD_RELEASE, program_of
 from tests.shipped.plain_logins import PlainLoginBroker
 from tests.shipped.tenants import admin_of, api_of, make_tenant, rivven_as
 
@@ -161,16 +159,3 @@ def test_every_cluster_node_answers_a_dry_run_request(tmp_path):
             typed(node, "keys shred --topic t --dry-run")
         assert api_of(cluster[1]).get("/v1/tenants/acme")["state"] == "active"
         typed(cluster[1], "produce t v")
-
-
-@pytest.mark.nightly
-def test_dry_run_against_an_older_broker_is_refused_and_deletes_nothing(tmp_path):
-    old = ShippedBroker(tmp_path / "broker")
-    old.program = program_of(THIRD_RELEASE, tmp_path)
-    with old:
-        make_tenant(old, "acme")
-        (old.directory / "s.avsc").write_text('"string"')
-        typed(old, "schema create s s.avsc")
-        for noun, name in (("tenant", "acme"), ("schema", "s")):
-            assert "too old" in typed(old, f"{noun} delete {name} --dry-run", code=Exit.REFUSED).stderr
-            typed(old, f"{noun} describe {name}")

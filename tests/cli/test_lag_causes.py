@@ -5,7 +5,7 @@ All groups are started together, because the broker names some causes only after
 
 import json
 import socket
-from contextlib import ExitStack, closing, contextmanager
+from contextlib import ExitStack, closing
 from dataclasses import dataclass
 from pathlib import Path
 
@@ -23,7 +23,6 @@ from tests.console.visitor import Visitor
 from tests.shipped.apache_kafka import ApacheKafka
 from tests.shipped.broker import ShippedBroker
 from tests.shipped.cluster import ShippedCluster
-from tests.shipped.earlier import SIXTH_RELEASE, program_of
 from tests.shipped.tenants import api_of, make_tenant
 from tests.shipped.waiting import until
 
@@ -395,29 +394,15 @@ def test_cluster_collects_the_evidence_of_coordinator_and_leader_and_names_a_sil
         assert found["lag"] is None and f"node {leader} does not answer" in found["unchecked"][-1]
 
 
-@contextmanager
-def start_other_broker(kind, request, directory):
-    """Yields librdkafka's settings and the command's options for a broker that cannot explain lag."""
-    if kind == "kafka":
-        with ApacheKafka(directory, request.getfixturevalue("java").tool_command) as kafka:
-            yield {"bootstrap.servers": kafka.bootstrap, "security.protocol": "PLAINTEXT"}, []
-        return
-    (directory / "broker").mkdir()
-    broker = ShippedBroker(directory / "broker", settings=SETTINGS)
-    broker.program = program_of(SIXTH_RELEASE, directory)
-    with broker:
-        yield broker.connection().librdkafka(), ["--admin-url", broker.admin_url()]
-
-
 @pytest.mark.nightly
-@pytest.mark.parametrize("kind", ["released", "kafka"])
-def test_command_shows_the_same_lag_with_another_broker_and_says_what_is_missing(kind, request, tmp_path):
-    with start_other_broker(kind, request, tmp_path) as (settings, options):
+def test_command_shows_the_same_lag_with_apache_kafka_and_says_what_is_missing(java, tmp_path):
+    with ApacheKafka(tmp_path, java.tool_command) as kafka:
+        settings = {"bootstrap.servers": kafka.bootstrap, "security.protocol": "PLAINTEXT"}
         (login := tmp_path / "client.properties").touch(0o600)
         login.write_text("".join(f"{key}={value}\n" for key, value in settings.items()))
 
         def rivven(line):
-            return run_command(["--command-config", str(login), *options, *line.split()]).out
+            return run_command(["--command-config", str(login), *line.split()]).out
 
         def describe(group):
             found = json.loads(rivven(f"group describe {group} -o json"))
@@ -437,17 +422,3 @@ def test_command_shows_the_same_lag_with_another_broker_and_says_what_is_missing
                 commit(consumer, name, 1)
                 assert describe(name) == ["no_commits", "records_deleted"]
             until(lambda name=name: describe(name) == ["no_member", "records_deleted"])
-
-
-@pytest.mark.nightly
-@pytest.mark.cluster
-def test_node_names_an_older_coordinator_and_still_gives_the_lag(tmp_path):
-    cluster = ShippedCluster(tmp_path / "cluster", 2)
-    cluster[1].program = program_of(SIXTH_RELEASE, tmp_path)
-    with cluster, cluster.client(1) as kafka:
-        topic = cluster.create_topic(replicas=[[1]])
-        kafka.produced(topic, b"a", b"b", b"c")
-        name = cluster.until(lambda: kafka.commit(group := fresh(), topic, 1) == 0 and group)
-        found = api_of(cluster[2]).get(f"/v1/groups/{name}/lag")
-        assert (found["lag"], kinds(found)) == (2, ["no_member"])
-        assert "node 1 does not answer, or runs an older version" in found["unchecked"][-1]

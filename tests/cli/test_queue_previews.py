@@ -13,8 +13,6 @@ from tests.conformance.transactional import Transactional
 from tests.conformance.web import web_of
 from tests.console.visitor import Visitor
 from tests.features.dead_letters.queues import put
-from tests.shipped.broker import ShippedBroker
-from tests.shipped.earlier import SEVENTH_RELEASE, program_of
 from tests.shipped.tenants import api_of, make_tenant
 from tests.shipped.waiting import until
 from tests.shipped.workers import login_of, working
@@ -175,18 +173,6 @@ def test_without_the_admin_api_the_preview_says_that_jobs_are_not_counted(broker
     )
     told = run_command(line.split())
     assert "is not fully known" in told.err and '"lost_jobs": null' in told.out
-
-
-def test_broker_of_0_7_0_cannot_count_jobs_and_the_preview_says_so(tmp_path):
-    broker = ShippedBroker(tmp_path / "broker", settings={"offsets.topic.num.partitions": 1})
-    broker.program = program_of(SEVENTH_RELEASE, tmp_path)
-    with broker, Client(broker.connection()) as wire:
-        rivven = Terminal(broker)
-        rivven("queue create mails")
-        finish_behind_a_delayed_job(wire, "mails")
-        assert rivven("group reset-offsets mails --shift-by 1 --dry-run").out.split()[-2:] == ["unknown"] * 2
-        for line in "group delete mails", "topic trim mails --all", "topic alter mails --set retention.ms=1h":
-            assert "counting needs a broker of 0.8.0" in rivven(f"{line} --dry-run").err
 
 
 def test_tenant_gets_the_counts_of_its_own_queue_only(broker, wire, name):

@@ -117,6 +117,7 @@ async def test_sdk_group_resumes_after_the_last_processed_record(login, topic):
         await asyncio.gather(*(producer.send(topic, str(number), partition=0) for number in range(100)))
     async with Consumer(topic, group=topic, values=TEXT, **login) as consumer:
         assert [(await anext(consumer)).value for _ in range(10)] == [str(number) for number in range(10)]
+        await consumer.commit()
     with pytest.raises(ZeroDivisionError):
         async with Consumer(topic, group=topic, values=TEXT, **login) as consumer:
             assert (await anext(consumer)).value == "10"
@@ -224,6 +225,7 @@ async def test_sdk_admin_manages_topics_and_groups(login, topic, broker):
         producer.send(topic, b"x")
     with sync.Consumer(topic, group=topic, **login) as consumer:
         next(consumer)
+        consumer.commit()
     with sync.Admin(**login) as admin:
         assert [offset.lag for offset in admin.group(topic).offsets if offset.committed] == [0]
         assert sum(admin.reset_group(topic, topic).values()) == 0

@@ -17,7 +17,6 @@ from tests.conformance.client import Client
 from tests.conformance.sharing import RELEASE, Sharer, ask, configure
 from tests.features.dead_letters.queues import letters, queue
 from tests.shipped.broker import ShippedBroker
-from tests.shipped.earlier import FIFTH_RELEASE, program_of
 from tests.shipped.plain_logins import PlainLoginBroker
 from tests.shipped.tenants import admin_of
 from tests.shipped.waiting import until
@@ -68,15 +67,6 @@ sync.Worker({name!r}, group={name!r}, handler=handle, concurrency=4, **{login!r}
 def current(tmp_path_factory):
     with PlainLoginBroker(tmp_path_factory.mktemp("broker"), settings=SETTINGS).unharmed() as running:
         yield running
-
-
-@pytest.fixture(scope="module")
-def released(tmp_path_factory):
-    directory = tmp_path_factory.mktemp("released")
-    broker = ShippedBroker(directory, settings=SETTINGS)
-    broker.program = program_of(FIFTH_RELEASE, directory)
-    with broker:
-        yield broker
 
 
 class WornQueue:
@@ -186,12 +176,10 @@ def wire(current):
 
 
 @pytest.mark.nightly_variants
-@pytest.mark.parametrize("release", ["current", "released"])
 @pytest.mark.parametrize("notes", ["false", "true"])
-def test_job_that_kills_its_process_becomes_the_only_dead_letter(request, release, notes):
-    broker = request.getfixturevalue(release)
-    with Client(broker.connection()) as wire, ExitStack() as stack:
-        jobs = WornQueue(wire, broker, b"good", b"fatal", b"good", limit=3, notes=notes, lock_ms=6000)
+def test_job_that_kills_its_process_becomes_the_only_dead_letter(current, notes):
+    with Client(current.connection()) as wire, ExitStack() as stack:
+        jobs = WornQueue(wire, current, b"good", b"fatal", b"good", limit=3, notes=notes, lock_ms=6000)
         jobs.wear(0, 2, deliveries=1)
         jobs.release(0, 2)
         code = PROGRAM.format(crashed=CRASHED, name=jobs.name, login=jobs.scram_login)
@@ -208,13 +196,11 @@ def test_job_that_kills_its_process_becomes_the_only_dead_letter(request, releas
         assert [letter["value"] for letter in letters(wire, jobs.name)] == [b"fatal"]
 
 
-@pytest.mark.nightly_variants
-@pytest.mark.parametrize("release", ["current", "released"])
-def test_suspects_run_one_at_a_time_and_their_wait_costs_no_delivery(request, release):
-    broker, handler = request.getfixturevalue(release), Company(seconds=0.3)
+def test_suspects_run_one_at_a_time_and_their_wait_costs_no_delivery(current):
+    handler = Company(seconds=0.3)
     suspects = [b"a", b"b", b"c", b"d"]
-    with Client(broker.connection()) as wire:
-        jobs = WornQueue(wire, broker, *suspects, limit=5)
+    with Client(current.connection()) as wire:
+        jobs = WornQueue(wire, current, *suspects, limit=5)
         jobs.wear(0, 3, deliveries=4)
         jobs.release(0, 3)
         jobs.put(b"new")
@@ -286,19 +272,6 @@ def test_suspect_waits_for_a_running_job_and_the_worker_takes_no_new_one(current
         until(jobs.is_empty)
     assert handler.begun == [(b"long", 1), (b"suspect", 3), (b"new", 1)]
     assert not any(handler.beside.values())
-
-
-@pytest.mark.nightly
-def test_wait_of_a_suspect_counts_towards_neither_its_time_limit_nor_its_lock(released):
-    """0.5.0 puts half of the suspects into one fetch, so the last of these waits for longer than both."""
-    handler, suspects = Company(seconds=1), [b"%d" % number for number in range(16)]
-    with Client(released.connection()) as wire:
-        jobs = WornQueue(wire, released, *suspects, limit=5, lock_ms=5000)
-        jobs.wear(0, 15, deliveries=4)
-        jobs.release(0, 15)
-        with working(jobs.name, handler, concurrency=16, time_limit_s=5, **jobs.login):
-            until(jobs.is_empty, 120)
-    assert sorted(handler.begun) == sorted((value, 5) for value in suspects)
 
 
 @pytest.mark.parametrize("reason", ["the wait is over", "no notes", "a stop"])
@@ -415,27 +388,6 @@ def test_jobs_that_run_far_longer_than_the_patience_outlive_a_culprit(current, w
         assert worker.finish() == [b"fatal"]
 
 
-@pytest.mark.nightly
-def test_after_going_back_0_5_gives_up_spared_and_insured_jobs_and_delivers_the_others(tmp_path):
-    with ShippedBroker(tmp_path / "broker", settings=SETTINGS) as broker:
-        with Client(broker.connection()) as wire:
-            jobs = WornQueue(wire, broker, b"insured", limit=2)
-            jobs.member.beat(rack_id=WORKER_RACK)
-            jobs.wear(0, 0, deliveries=2)
-            jobs.put(b"spared")
-            jobs.wear(1, 1, deliveries=2)
-            jobs.release(1, 1)
-            jobs.put(b"new")
-            assert configure(wire, jobs.name, record_lock_duration_ms=1000) == 0
-        assert broker.stop() == 0
-        broker.program = program_of(FIFTH_RELEASE, tmp_path)
-        broker.start()
-        with Client(broker.connection()) as wire, jobs.working(company := Company(), **login_of(broker)):
-            until(lambda: company.begun and len(letters(wire, jobs.name)) == 2, 200)
-            assert sorted(letter["value"] for letter in letters(wire, jobs.name)) == [b"insured", b"spared"]
-        assert [value for value, _ in company.begun] == [b"new"]
-
-
 def test_worker_with_its_own_rack_keeps_it_and_still_asks_for_insured_locks(current, wire):
     jobs, company = WornQueue(wire, current, b"job", limit=2), Company()
     with jobs.working(company, settings={"client.rack": "north"}):
@@ -472,14 +424,11 @@ def test_stop_does_not_end_the_last_attempt_of_a_job_that_is_no_suspect(current,
 
 
 @pytest.mark.nightly_variants
-@pytest.mark.parametrize("release", ["current", "released"])
 @pytest.mark.parametrize("notes", ["true", "false"])
 @pytest.mark.parametrize("parent", ["a suspect", "failed here"])
-def test_lone_worker_runs_the_child_for_which_a_last_delivery_waits(
-    request, monkeypatch, release, notes, parent
-):
+def test_lone_worker_runs_the_child_for_which_a_last_delivery_waits(current, monkeypatch, notes, parent):
     monkeypatch.setattr(job_suspects, "PATIENCE_S", 0.2 if parent == "a suspect" else 1000)
-    broker, child_done, waiting = request.getfixturevalue(release), threading.Event(), []
+    child_done, waiting = threading.Event(), []
 
     def handle(job):
         if job.value == b"child":
@@ -490,8 +439,8 @@ def test_lone_worker_runs_the_child_for_which_a_last_delivery_waits(
             waiting.append(job.deliveries)
             child_done.wait(120)
 
-    with Client(broker.connection()) as wire:
-        jobs = WornQueue(wire, broker, b"parent", limit=3, notes=notes)
+    with Client(current.connection()) as wire:
+        jobs = WornQueue(wire, current, b"parent", limit=3, notes=notes)
         if parent == "a suspect":
             jobs.wear(0, 0, deliveries=2)
             jobs.release(0, 0)

@@ -131,7 +131,7 @@ async def test_async_consumer_goes_on_after_a_bad_value_and_commits_at_its_close
         assert (await anext(reader)).value == 3
         assert await reader.lag() == {(topic, 0): 1}
     assert assigned == [(topic, 0)]
-    assert [offset.committed for offset in admin.group("counters").offsets] == [3]
+    assert [offset.committed for offset in admin.group("counters").offsets] == [2]
 
 
 @pytest.mark.parametrize(

@@ -130,7 +130,7 @@ def test_new_topic_that_ends_at_the_old_offset_is_read_although_no_record_arrive
         assert read(consumer, 10) == NEW[:10]
 
 
-@pytest.mark.parametrize("commit", ["processed", "on_next", "manual"])
+@pytest.mark.parametrize("commit", ["on_next", "manual"])
 @pytest.mark.parametrize("commits", [False, True])
 def test_close_or_commit_just_after_the_recreation_leaves_no_old_offset(topic, commit, commits):
     with topic.consumer(commit=commit) as consumer:
@@ -276,7 +276,7 @@ def test_restored_topic_has_its_id_and_repeats_nothing(topic, caplog, in_group):
     assert WARNING not in caplog.text
 
 
-@pytest.mark.parametrize("commit", ["processed", "manual"])
+@pytest.mark.parametrize("commit", ["on_next", "manual"])
 @pytest.mark.parametrize("between", [NEW[:1], NEW], ids=["shorter", "longer"])
 def test_member_resumes_at_the_groups_offset_after_a_recreation_is_undone(topic, commit, between):
     with topic.consumer(commit=commit) as consumer:

@@ -276,6 +276,7 @@ for number, call in enumerate(in_both + in_child):  # Each must notice the fork 
         call()
         sys.exit()
     assert os.wait()[1] == 0, f"call {number} has failed or hung"
+consumer.commit()
 consumer.close()
 """
 

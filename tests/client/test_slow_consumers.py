@@ -65,7 +65,7 @@ async def test_slow_consumer_works_through_a_backlog_that_outlasts_the_poll_inte
             assert committed(broker, name) > 0
 
     await asyncio.gather(asyncio.to_thread(blocking), awaiting())
-    assert committed(broker, name) == committed(broker, f"{name}-sync") == RECORDS
+    assert committed(broker, name) == committed(broker, f"{name}-sync") == RECORDS - 1
 
 
 async def test_consumer_gets_records_on_an_event_loop_that_is_always_late(login, name):
@@ -91,7 +91,7 @@ def test_consumer_batch_that_takes_too_long_is_reported_and_not_repeated(broker,
         assert smaller[0].offset == 20
         assert len(smaller) < 10
     assert "max.poll.interval.ms" in caplog.text
-    assert committed(broker, name) == 20 + len(smaller)
+    assert committed(broker, name) == 20
 
 
 @pytest.mark.nightly_variants
@@ -101,8 +101,9 @@ async def test_consumer_closed_during_a_rebalance_commits_its_offsets(broker, lo
     options = {"group": name, "commit_every_s": 600, "settings": settings, **login}
     async with Consumer(name, **options) as new:
         await anext(new)
+        await new.commit()
     old = Consumer(name, **options)
-    for _ in range(9):
+    for _ in range(10):
         await anext(old)
     async with Consumer(name, **options) as new:
         await asyncio.to_thread(until, lambda: len(describe_group(broker.connection(), name).members) == 2)
@@ -114,14 +115,14 @@ async def test_consumer_closed_during_a_rebalance_commits_its_offsets(broker, lo
 @pytest.mark.nightly
 def test_consumer_evicted_from_its_group_still_commits_on_close(broker, login, name):
     with sync.Consumer(name, group=name, settings=STRICT, commit_every_s=600, **login) as consumer:
-        next(consumer)
+        next(consumer), next(consumer)
         until(lambda: not describe_group(broker.connection(), name).members)
     assert committed(broker, name) == 1
 
 
 def test_consumer_close_raises_when_the_final_commit_fails(broker, login, name):
     consumer = sync.Consumer(name, group=name, **login)
-    next(consumer)
+    next(consumer), next(consumer)
     with broker.fails("OffsetCommit", "GROUP_AUTHORIZATION_FAILED"), pytest.raises(NotAllowed):
         consumer.close()
 

@@ -86,6 +86,7 @@ def test_synchronous_sdk_works_on_rivven_and_kafka_without_an_event_loop(login):
         assert [place.offset for place in places] == list(range(10))
         with client.consumer("plain", values=TEXT, group="g") as consumer:
             assert [next(consumer).value for _ in range(10)] == [str(number) for number in range(10)]
+            consumer.commit()
         assert [offset.lag for offset in client.admin.group("g").offsets] == [0, 0]
     with sync.Producer(transactional_id="two", **login) as producer:
         with producer.transaction():

@@ -576,6 +576,7 @@ def test_job_worker_of_a_tenant_receives_jobs_with_masked_fields(broker):
     mask = {"name": "cards", "topics": [queue.name], "type": "MaskField", "config": {"fields": ["card"]}}
     with tenant.admin() as admin:
         admin.apply_data_rules([mask])
+        admin.alter_group(queue.name, {"share.jobs.masked": "warn"})
         password = admin.api.post("/v1/users", {"name": "worker"})["password"]
         admin.create_role("worker", {f"topic:{queue.name}": ["consume"], f"group:{queue.name}": ["*"]})
         admin.grant("worker", "user:worker")
@@ -587,3 +588,13 @@ def test_job_worker_of_a_tenant_receives_jobs_with_masked_fields(broker):
     with queue.working(reject, values=JSON, auth=("worker@acme/prod", password)):
         assert queue.dead(1) == {None}
     assert [(job["item"], "4111" in job["card"]) for job in seen] == [("tea", False)]
+
+
+@pytest.mark.parametrize("concurrency", [1, 7])
+def test_worker_runs_each_job_of_a_large_batch_once(queue, concurrency):
+    values, jobs = [b"%03d" % number * 100 for number in range(120)], []
+    queue.put(*values)
+    queue.drain(jobs.append, concurrency=concurrency)
+    assert sorted((job.offset, job.value, job.deliveries) for job in jobs) == [
+        (offset, value, 1) for offset, value in enumerate(values)
+    ]

@@ -11,7 +11,7 @@ from tests.console.visitor import Visitor
 from tests.features.transforms import guests
 from tests.features.transforms.modules import import_module
 from tests.shipped.cluster import ShippedCluster
-from tests.shipped.earlier import EIGHTH_RELEASE, RELEASED, SEVENTH_RELEASE, program_of
+from tests.shipped.earlier import NINTH_RELEASE, RELEASED, program_of
 from tests.shipped.tenants import admin_of, api_of, make_tenant
 
 pytestmark = [pytest.mark.cluster, pytest.mark.slow, pytest.mark.timeout(300)]
@@ -107,22 +107,15 @@ def test_every_route_that_reports_on_all_nodes_names_a_stopped_node(tmp_path):
         cluster.until(lambda: api_of(cluster[2]).get("/v1/cluster/config-check")["down_nodes"] == [3])
 
 
-@pytest.mark.parametrize(
-    ("commit", "too_old_to_clear"),
-    [
-        (RELEASED, []),
-        pytest.param(EIGHTH_RELEASE, [], marks=pytest.mark.nightly),
-        pytest.param(SEVENTH_RELEASE, [1], marks=pytest.mark.nightly),
-    ],
-)
-def test_nodes_of_this_version_and_of_a_release_answer_each_other(tmp_path, commit, too_old_to_clear):
+@pytest.mark.parametrize("commit", [RELEASED, pytest.param(NINTH_RELEASE, marks=pytest.mark.nightly)])
+def test_nodes_of_this_version_and_of_a_release_answer_each_other(tmp_path, commit):
     cluster = cluster_with_a_directory(tmp_path)
     cluster[1].program = program_of(commit, tmp_path)
     with cluster:
         tenant = furnish(cluster)
         for asked in 1, 2:
             wait_until_all_routes_miss(cluster, cluster[asked], tenant, [])
-        assert uncleared_nodes(cluster[2]) == too_old_to_clear
+        assert uncleared_nodes(cluster[2]) == []
 
         api_of(cluster[2]).put("/v1/rules", {"rules": [PII_RULE]})
         for node in 1, 2:

@@ -81,7 +81,7 @@ def test_shortened_audit_trail_is_reported_unless_its_node_was_replaced(tmp_path
 
 
 @pytest.mark.nightly
-def test_upgraded_cluster_compresses_audit_logs_only_from_cluster_level_10_and_sets_no_size_limit(tmp_path):
+def test_upgraded_cluster_compresses_audit_logs_at_its_old_cluster_level_and_sets_no_size_limit(tmp_path):
     cluster = ShippedCluster(
         tmp_path, 2, extra={"audit": {"allowed": "each", "rotation": {"max_bytes": 65_536}}}
     )
@@ -100,13 +100,10 @@ def test_upgraded_cluster_compresses_audit_logs_only_from_cluster_level_10_and_s
 
     with cluster:
         for node in nodes:
+            node.end()
             node.program = RIVVEN
-            node.restart()
-            cluster.wait_whole()
-        for node in nodes:
-            node.until(lambda node=node: len(suffixes_after_load(node)) > 2)
-            assert ".gz" not in suffixes_after_load(node)
-        assert KeysCommand(nodes[0]).run("cluster", "upgrade", "--yes").returncode == 0
+        cluster.start()
+        cluster.wait_whole()
         for node in nodes:
             node.until(lambda node=node: ".gz" in suffixes_after_load(node))
             assert api_of(node).get("/v1/audit/head")["space"]["bound_bytes"] is None

@@ -20,7 +20,7 @@ from tests.conformance.transactional import worst
 from tests.shipped.cluster import ShippedCluster
 from tests.shipped.command import execute
 from tests.shipped.connection import Account
-from tests.shipped.earlier import SECOND_RELEASE, program_of
+from tests.shipped.earlier import RELEASED, program_of
 from tests.shipped.tenants import api_of, make_tenant, rivven_as
 
 pytestmark = [pytest.mark.cluster, pytest.mark.timeout(400)]
@@ -157,7 +157,7 @@ def test_throttled_replica_rebalance_evens_disk_usage_despite_losing_the_control
 def test_auto_balance_pauses_in_a_mixed_version_cluster_while_manual_rebalancing_works(tmp_path):
     cluster = ShippedCluster(tmp_path / "nodes")
     founder = cluster[1]
-    founder.program = program_of(SECOND_RELEASE, tmp_path)
+    founder.program = program_of(RELEASED, tmp_path)
     execute(["rm", "-r", *founder.directory.glob("broker-data*")], check=True)
     init = ["server", "init", "--config", founder.config_path, "--admin", founder.admin.user, "-o", "json"]
     password = json.loads(execute([founder.program, *init], check=True).stdout)["password"]

@@ -122,8 +122,9 @@ def test_runbook_for_a_lost_majority_recovers_the_cluster(site):
         if number == 1:  # Afterwards, node 4 may be a voter.
             check_that_nothing_changes_without_a_quorum(site)
         site.types(f"rivven cluster recover --config {CONFIG} --yes", code=5)
-        recovery, replacement = section("A lost majority")
-        assert "DELETED" in site.types(recovery)
+        dry_runs, recovery, replacement = section("A lost majority")
+        assert "DELETED" in site.types(dry_runs)
+        site.types(recovery)
         assert f"{site.profile} cluster replace 3" in site.types("rivven cluster status")
         site.types(replacement)
         site.check_records()

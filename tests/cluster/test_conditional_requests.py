@@ -12,12 +12,9 @@ from rivven_client.admin.bridges import source_properties
 from tests.conformance.web import web_of
 from tests.features.bridges.sites import PATIENT
 from tests.features.transforms.modules import import_module
-from tests.golden.released.sites import initialise
-from tests.shipped.broker import ADMIN, ShippedBroker
+from tests.shipped.broker import ShippedBroker
 from tests.shipped.cluster import ShippedCluster
-from tests.shipped.command import execute
 from tests.shipped.connection import Account
-from tests.shipped.earlier import SIXTH_RELEASE, program_of
 from tests.shipped.issuer import ScriptedIssuer
 from tests.shipped.tenants import admin_of, make_tenant
 
@@ -202,21 +199,3 @@ def test_precondition_is_never_ignored_and_tells_a_stranger_nothing(cluster):
     assert stranger.ask("PUT", "/v1/transforms/none", {"input": "a", "outputs": ["b"]}).status == 403
     assert web.get("/v1/roles/plain").headers["etag"] == read
     assert web.ask("PUT", "/v1/roles/plain", role(1)).status == 200
-
-
-@pytest.mark.nightly
-def test_beside_a_controller_of_0_6_0_a_stale_change_is_refused_and_a_fresh_one_warns(tmp_path):
-    cluster = ShippedCluster(tmp_path, 2)
-    released = program_of(SIXTH_RELEASE, tmp_path)
-    execute(["rm", "-rf", *cluster[1].directory.glob("broker-data*")], check=True)
-    cluster[1].admin = cluster[2].admin = Account(ADMIN, initialise(cluster[1], released))
-    cluster[1].program = released
-    with cluster:
-        old, new = web_of(cluster[1]), web_of(cluster[2])
-        assert new.post("/v1/roles", {"name": "analysts", **role(0)}).status == 200
-        read = new.get("/v1/roles/analysts").headers["etag"]
-        assert old.ask("PUT", "/v1/roles/analysts", role(1)).status == 200
-        assert sending(new, If_Match=read).ask("PUT", "/v1/roles/analysts", role(2)).status == 412
-        read = new.get("/v1/roles/analysts").headers["etag"]
-        fresh = sending(new, If_Match=read).ask("PUT", "/v1/roles/analysts", role(2))
-        assert fresh.status == 200 and "cluster level 11" in fresh.headers["rivven-warning"]

@@ -3,10 +3,8 @@
 import pytest
 
 from rivven_cli.exits import Exit
-from tests.shipped.broker import FOR_EARLIER_COMMITS
 from tests.shipped.bundle import bundle_of, log_level
 from tests.shipped.cluster import ShippedCluster
-from tests.shipped.earlier import THIRD_RELEASE, program_of
 from tests.shipped.tenants import api_of
 from tests.shipped.trail import wait_for
 
@@ -47,15 +45,3 @@ def test_support_bundle_of_a_node_that_stopped_serving_in_isolation_has_only_sta
         cluster.until(lambda: "isolated: stop" in bundle_of(cluster[1], "--node", "1")[1][1])
         files, _ = bundle_of(cluster[1], "--node", "1")
         assert set(files) == {"summary.json", "cluster.json", "node-1/status.json", "node-1/metrics.txt"}
-
-
-def test_debug_command_names_nodes_of_an_older_version(tmp_path):
-    cluster = ShippedCluster(tmp_path / "cluster", settings=FOR_EARLIER_COMMITS, extra=third_without_admin)
-    cluster[1].program = cluster[3].program = program_of(THIRD_RELEASE, tmp_path)
-    with cluster:
-        cluster.wait_whole()
-        for asked in (1, 2):
-            files, problems = bundle_of(cluster[asked])
-            assert [node for node in problems if "older version" in problems[node]] == [1, 3]
-            assert {"node-1/metrics.txt", "node-1/status.json", "node-2/log.txt"} <= set(files)
-        assert log_level(cluster[2], "alter", "debug", code=Exit.UNREACHABLE) == {(2, "root"): "debug"}

@@ -10,20 +10,15 @@ from rivven_client.admin import rest
 from tests.cli.in_process import run_command
 from tests.conformance.client import Client
 from tests.shipped.cluster import ShippedCluster
-from tests.shipped.earlier import SIXTH_RELEASE, program_of
 from tests.shipped.relay import Relay
 from tests.shipped.tenants import api_of
 
 pytestmark = [pytest.mark.slow, pytest.mark.cluster, pytest.mark.timeout(300)]
 
 
-@pytest.mark.nightly_variants
-@pytest.mark.parametrize("commit", [None, SIXTH_RELEASE])
-def test_commands_ask_each_node_once_or_fail(tmp_path, commit):
+def test_commands_ask_each_node_once_or_fail(tmp_path):
     cluster = ShippedCluster(tmp_path, 2)
     first, second = cluster.nodes.values()
-    if commit:
-        first.program = second.program = program_of(commit, tmp_path)
 
     def rivven(url, words, code=Exit.OK):
         login = first.connection().librdkafka_file(tmp_path / "login.properties")
@@ -42,11 +37,10 @@ def test_commands_ask_each_node_once_or_fail(tmp_path, commit):
             for _ in range(2):
                 assert nodes_with_session(balanced) == {"2"}
                 rest.whoami(api_of(first).at(balanced))  # The next command begins at the other node.
-        if not commit:
-            with pytest.raises(ClientFailed) as refused:
-                rest.create_user(api_of(first).for_node(2), body={"name": "astray"})
-            assert refused.value.code == FailureCode.WRONG_NODE
-            assert "astray" not in [user["name"] for user in rest.list_users(api_of(first))]
+        with pytest.raises(ClientFailed) as refused:
+            rest.create_user(api_of(first).for_node(2), body={"name": "astray"})
+        assert refused.value.code == FailureCode.WRONG_NODE
+        assert "astray" not in [user["name"] for user in rest.list_users(api_of(first))]
 
         url = first.admin_url()
         with cluster.client(2) as admin:

@@ -1,4 +1,4 @@
-"""`doctor` names what ends on every node, also on one of an earlier version or in a further process."""
+"""`doctor` names what ends on every node, also in a further process."""
 
 from datetime import UTC, datetime, timedelta
 
@@ -9,7 +9,6 @@ from tests.cluster.processes import Machine
 from tests.conformance.web import web_of
 from tests.shipped.broker import ShippedBroker
 from tests.shipped.cluster import ShippedCluster
-from tests.shipped.earlier import SIXTH_RELEASE, program_of
 from tests.shipped.pki import make_pki
 
 pytestmark = [pytest.mark.cluster, pytest.mark.nightly, pytest.mark.timeout(300)]
@@ -20,15 +19,11 @@ def expiry_checks(broker):
     return [f"{row['result']} {row['tried']}: {row['found']}" for row in rows if row["check"] == "expiry"]
 
 
-def test_node_of_0_6_0_tells_its_certificates_and_a_silent_node_is_named(tmp_path):
-    cluster = ShippedCluster(tmp_path)
-    cluster[1].program = program_of(SIXTH_RELEASE, tmp_path)
-    with cluster:
+def test_list_of_expiries_names_only_a_silent_node_as_unknown(tmp_path):
+    with ShippedCluster(tmp_path) as cluster:
         cluster.wait_whole()
-        checks = "\n".join(expiry_checks(cluster[2]))
-        assert "warning certificate, server.tls.cert_path on node 1: expires" in checks
-        assert "skipped node 1: it runs an older version" in checks
-        assert not expiry_checks(cluster[1]), "its Admin API has no such list"
+        ends = web_of(cluster[2]).get("/v1/expiries").json
+        assert not ends["unknown"]
         cluster[3].end()
         unknown = web_of(cluster[2]).get("/v1/expiries").json["unknown"]
         assert [each["node_id"] for each in unknown if "does not answer" in each["reason"]] == [3]

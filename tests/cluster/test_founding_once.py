@@ -10,7 +10,6 @@ from tests.cluster.served import write
 from tests.health.stage import findings_of
 from tests.shipped.cluster import ShippedCluster
 from tests.shipped.command import RIVVEN, execute
-from tests.shipped.earlier import SEVENTH_RELEASE, program_of
 from tests.shipped.restarts import command
 
 pytestmark = [pytest.mark.cluster, pytest.mark.slow, pytest.mark.timeout(240)]
@@ -95,11 +94,8 @@ def test_empty_node_does_not_enter_another_cluster(tmp_path):
         cluster.__exit__(None)
 
 
-def test_callers_of_0_7_0_make_a_second_cluster_unhealthy_but_only_with_its_secret(tmp_path):
-    cluster = ShippedCluster(tmp_path / "cluster", 3)
-    for key in (2, 3):
-        cluster[key].program = program_of(SEVENTH_RELEASE, tmp_path)
-    with cluster:
+def test_callers_make_a_second_cluster_unhealthy_but_only_with_its_secret(tmp_path):
+    with ShippedCluster(tmp_path / "cluster", 3) as cluster:
         first = cluster[1]
 
         def is_called():

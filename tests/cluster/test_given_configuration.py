@@ -6,10 +6,7 @@ import pytest
 
 from rivven.peers.secret import new_secret
 from tests.cli.in_process import Terminal
-from tests.shipped.broker import FOR_EARLIER_COMMITS
 from tests.shipped.cluster import ShippedCluster
-from tests.shipped.command import RIVVEN
-from tests.shipped.earlier import SIXTH_RELEASE, program_of
 
 pytestmark = [pytest.mark.cluster, pytest.mark.slow, pytest.mark.timeout(300)]
 
@@ -195,19 +192,3 @@ def test_other_listener_name_and_crowded_rack_are_named(tmp_path):
         status = rivven.json(WAIT)
         assert any("listener sasl_ssl of nodes 1, 2, 3 is missing on node 4" in p for p in problems(status))
         assert not status["healthy"]
-
-
-@pytest.mark.nightly
-def test_upgrade_from_0_6_0_passes_the_wait_at_each_step(tmp_path):
-    nodes = ShippedCluster(tmp_path / "nodes", settings=FOR_EARLIER_COMMITS)
-    for node in nodes.nodes.values():
-        node.program = program_of(SIXTH_RELEASE, tmp_path)
-    with nodes:
-        for key in (2, 1, 3):
-            status = Terminal(nodes[1]).json(WAIT)
-            [found] = status["config_problems"] or [{}]
-            assert not status["healthy"] and found["kind"] == "unknown" and key in found["nodes"]
-            nodes[key].stop()
-            nodes[key].program = RIVVEN
-            nodes.start(key)
-        is_healthy(nodes)

@@ -34,11 +34,9 @@ from tests.shipped.cluster import ShippedCluster
 from tests.shipped.command import RIVVEN, execute
 from tests.shipped.connection import Account
 from tests.shipped.earlier import (
-    EIGHTH_RELEASE,
+    ELEVENTH_RELEASE,
     NINTH_RELEASE,
     RELEASED,
-    SEVENTH_RELEASE,
-    SIXTH_RELEASE,
     TENTH_RELEASE,
     program_of,
 )
@@ -47,6 +45,7 @@ from tests.shipped.wal import WIDE, make_live
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(480)]
 
+RELEASED_LEVEL = 11
 COMMITS = 100
 """Each has an offset for every partition of the wide topic."""
 TRANSACTIONS = 60
@@ -59,20 +58,12 @@ SMALL_AUDIT_FILES = {"allowed": "each", "rotation": {"max_bytes": 65_536}}
 class Release(NamedTuple):
     commit: str
     version: str
-    level: int
-
-    @property
-    def knows_identities(self) -> bool:
-        """Whether it reads an owner's groups and the mark of a newer password."""
-        return self.level >= 11
 
 
-PREVIOUS = Release(RELEASED, "0.9.2", level=11)
-TENTH = Release(TENTH_RELEASE, "0.9.1", level=11)
-NINTH = Release(NINTH_RELEASE, "0.9.0", level=11)
-EIGHTH = Release(EIGHTH_RELEASE, "0.8.0", level=11)
-SEVENTH = Release(SEVENTH_RELEASE, "0.7.0", level=11)
-SIXTH = Release(SIXTH_RELEASE, "0.6.0", level=10)
+PREVIOUS = Release(RELEASED, "0.9.3")
+ELEVENTH = Release(ELEVENTH_RELEASE, "0.9.2")
+TENTH = Release(TENTH_RELEASE, "0.9.1")
+NINTH = Release(NINTH_RELEASE, "0.9.0")
 
 
 class Installation:
@@ -107,7 +98,7 @@ class Installation:
                 node.wait_until_ready()
             if self.cluster:
                 self.cluster.wait_whole()
-                assert api_of(self.nodes[0]).get("/v1/cluster")["level"] == self.release.level
+                assert api_of(self.nodes[0]).get("/v1/cluster")["level"] == RELEASED_LEVEL
             for node in self.nodes:
                 version = __version__ if node.program == RIVVEN else self.release.version
                 assert api_of(node).get("/v1/cluster")["version"] == version
@@ -218,7 +209,7 @@ class Usage:
 
 
 class Identities:
-    """What 0.6.0 does not store: an owner's groups, a departure, a newer password, counted changes."""
+    """An owner's groups, a departure, a newer password, counted changes."""
 
     def __init__(self, directory: Path, issuer) -> None:
         self.issuer = issuer
@@ -234,10 +225,10 @@ class Identities:
         web = web_of(node).with_token(self.issuer.token("eve", groups=["temps"]))
         self.external = web.post("/v1/tokens", {"name": "job"}).json
 
-    def make(self, nodes: list[ShippedBroker], client: AnyNode, stores_all: bool) -> None:
+    def make(self, nodes: list[ShippedBroker], client: AnyNode) -> None:
         web = web_of(nodes[0])
         self.make_external_token(nodes[0])
-        assert self.external["info"]["owner_groups"] == (["kc-temps"] if stores_all else [])
+        assert self.external["info"]["owner_groups"] == ["kc-temps"]
         self.suspended = web.post("/v1/tokens", {"name": "job", "owner": "User:leaver"}).json
         client.create_user("changer", OLD_PASSWORD)
         set_sha_512_password(client, "changer", NEW_PASSWORD)
@@ -249,11 +240,11 @@ class Identities:
         for _ in range(WRITTEN_FIRST + 2):
             assert client.try_create_topic("wide").error_code
 
-    def check(self, nodes: list[ShippedBroker], password: str) -> None:
+    def check(self, nodes: list[ShippedBroker]) -> None:
         for node in nodes:
             node.until(lambda node=node: admits(node, self.external))
             assert not admits(node, self.suspended)
-            assert web_of(node).as_user(Account("changer", password)).get("/v1/whoami").status == 200
+            assert web_of(node).as_user(Account("changer", NEW_PASSWORD)).get("/v1/whoami").status == 200
 
     def check_trail(self, nodes: list[ShippedBroker]) -> None:
         asked = {"type": "topic_create", "resource": "topic:wide"}
@@ -298,16 +289,12 @@ def count_wide_records(client: AnyNode) -> list[int]:
         pytest.param(
             PREVIOUS, 3, False, id="cluster-plain", marks=[pytest.mark.cluster, pytest.mark.nightly]
         ),
+        pytest.param(ELEVENTH, 1, False, id="0.9.2-single", marks=pytest.mark.nightly),
+        pytest.param(ELEVENTH, 3, True, id="0.9.2-cluster", marks=[pytest.mark.cluster, pytest.mark.nightly]),
         pytest.param(TENTH, 1, False, id="0.9.1-single", marks=pytest.mark.nightly),
         pytest.param(TENTH, 3, True, id="0.9.1-cluster", marks=[pytest.mark.cluster, pytest.mark.nightly]),
         pytest.param(NINTH, 1, False, id="0.9.0-single", marks=pytest.mark.nightly),
         pytest.param(NINTH, 3, True, id="0.9.0-cluster", marks=[pytest.mark.cluster, pytest.mark.nightly]),
-        pytest.param(EIGHTH, 1, False, id="0.8.0-single", marks=pytest.mark.nightly),
-        pytest.param(EIGHTH, 3, True, id="0.8.0-cluster", marks=[pytest.mark.cluster, pytest.mark.nightly]),
-        pytest.param(SEVENTH, 1, False, id="0.7.0-single", marks=pytest.mark.nightly),
-        pytest.param(SEVENTH, 3, True, id="0.7.0-cluster", marks=[pytest.mark.cluster, pytest.mark.nightly]),
-        pytest.param(SIXTH, 1, False, id="0.6.0-single", marks=pytest.mark.nightly),
-        pytest.param(SIXTH, 3, True, id="0.6.0-cluster", marks=[pytest.mark.cluster, pytest.mark.nightly]),
     ],
 )
 def test_previous_release_serves_and_verifies_what_a_clean_stop_under_load_leaves(
@@ -316,8 +303,6 @@ def test_previous_release_serves_and_verifies_what_a_clean_stop_under_load_leave
     identities = Identities(tmp_path, issuer)
     installation = Installation(tmp_path, release, size, encrypted, identities.auth)
     nodes, usage = installation.nodes, Usage(installation)
-    stores_all = size == 1 or release.knows_identities  # A single node has no level.
-    password_at_release = NEW_PASSWORD if release.knows_identities else OLD_PASSWORD
     with installation.running(installation.released) as client:
         usage.create_topics(client)
 
@@ -334,8 +319,8 @@ def test_previous_release_serves_and_verifies_what_a_clean_stop_under_load_leave
         usage.go_on(client)
         make_live(installation.connections[0], "wide", *nodes)
         record_counts = count_wide_records(client)
-        identities.make(nodes, client, stores_all)
-        identities.check(nodes, NEW_PASSWORD if stores_all else OLD_PASSWORD)
+        identities.make(nodes, client)
+        identities.check(nodes)
     for node in nodes:
         assert (b"leaver" in (node.data / "file-names.json").read_bytes()) != encrypted
     assert any(list(node.data.glob("audit/audit.log.0*")) for node in nodes), "no trail has rotated"
@@ -345,12 +330,12 @@ def test_previous_release_serves_and_verifies_what_a_clean_stop_under_load_leave
         assert count_wide_records(client) == record_counts
         usage.assert_ledger_is_read()
         usage.go_on(client)
-        identities.check(nodes, password_at_release)
+        identities.check(nodes)
         identities.check_trail(nodes)
     if size > 1:
         with installation.running(RIVVEN, installation.released):
             identities.make_external_token(nodes[0])
-            identities.check(nodes, password_at_release)
+            identities.check(nodes)
 
     with installation.running(RIVVEN) as client:
         usage.go_on(client)

@@ -247,6 +247,21 @@ def test_lost_password_can_be_reset_offline_on_one_stopped_cluster_node(tmp_path
 
 
 @pytest.mark.nightly
+def test_offline_password_reset_enables_a_disabled_administrator_on_all_nodes_but_not_its_tokens(tmp_path):
+    with ShippedCluster(tmp_path) as cluster:
+        token = issue(cluster[1])
+        assert web_of(cluster[1]).ask("PATCH", "/v1/users/admin", {"enabled": False}).status == 200
+        cluster[3].stop()
+        done = reset(cluster[3])
+        assert done.returncode == 0 and "is now enabled" in done.stderr, done.stderr
+        for each in cluster.nodes.values():
+            each.admin = Account("admin", json.loads(done.stdout)["password"])
+        cluster.start()
+        assert_admitted(cluster, issue(cluster[3]))
+        assert not any(admits(node, token) for node in cluster.nodes.values())
+
+
+@pytest.mark.nightly
 def test_offline_password_reset_is_refused_without_a_majority_of_voters(tmp_path):
     with ShippedCluster(tmp_path, 2) as cluster:
         cluster[2].stop()

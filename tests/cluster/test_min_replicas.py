@@ -9,9 +9,7 @@ from confluent_kafka import Producer
 
 from rivven_cli.exits import Exit
 from tests.cluster.served import write
-from tests.shipped.broker import FOR_EARLIER_COMMITS, ShippedBroker
 from tests.shipped.command import RIVVEN, spawn
-from tests.shipped.earlier import SEVENTH_RELEASE, program_of
 from tests.shipped.restarts import command
 from tests.shipped.tenants import api_of, make_tenant
 
@@ -71,11 +69,3 @@ def test_all_topics_get_three_replicas_across_an_interruption_while_a_producer_w
     with cluster.client(cluster.leader(topic)) as client:
         assert client.values(topic) == [*VALUES, *[b"meanwhile"] * 3]
     assert "no replica has to move" in command(node, RAISE).out
-
-
-def test_node_of_0_7_0_is_not_taken_to_have_raised_the_replicas(tmp_path):
-    node = ShippedBroker(tmp_path / "node", settings=FOR_EARLIER_COMMITS)
-    node.program = program_of(SEVENTH_RELEASE, tmp_path)
-    node.init()
-    with node:
-        assert "does not support --min-replicas" in command(node, f"{RAISE} --yes", Exit.REFUSED).err

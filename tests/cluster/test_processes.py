@@ -378,21 +378,6 @@ def test_required_audit_topic_led_by_another_broker_process_blocks_neither_stop_
 
 
 @pytest.mark.nightly
-def test_multiple_processes_are_refused_until_the_cluster_level_is_upgraded(tmp_path):
-    cluster = ShippedCluster(tmp_path, 1)
-    machine = Machine(cluster[1], alone=False)
-    cluster.change(1, listener={"bind": f"127.0.0.1:{machine.port + 2}"})
-    cluster.patch(1, "from rivven.cluster.metadata import nodes\nnodes.LEVELS = (1, 2)\n")
-    with cluster[1]:
-        cluster[1].program = RIVVEN
-    assert "rivven cluster upgrade" in machine.refusal(ExitCode.CLUSTER, "--processes", "2")
-    with cluster[1]:
-        machine.types("cluster upgrade --yes")
-    with machine.with_count(2):
-        assert list(machine.pids()) == [1, 1001]
-
-
-@pytest.mark.nightly
 def test_standalone_multi_process_broker_becomes_a_cluster_and_its_api_tokens_stay_valid(tmp_path):
     cluster = ShippedCluster(tmp_path, 2)
     machine = Machine(cluster[1])

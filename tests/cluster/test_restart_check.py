@@ -16,7 +16,6 @@ from tests.cluster.machines import Site
 from tests.dev.runbook import blocks
 from tests.shipped.broker import BrokerDidNotStart, ShippedBroker
 from tests.shipped.cluster import ShippedCluster
-from tests.shipped.earlier import SIXTH_RELEASE, program_of
 from tests.shipped.ports import free_port
 from tests.shipped.restarts import checked, command, reasons
 
@@ -132,29 +131,6 @@ def test_guide_prints_what_it_shows_and_its_guard_lets_a_mended_node_restart(tmp
         aside.rename(key)
         site.types(f"{guard}\n{restart}  # on 2\n{guard}")
         site.check_records()
-
-
-@pytest.mark.nightly
-def test_guard_passes_over_nodes_of_0_6_0_and_finds_the_verdict_of_a_newer_one(tmp_path):
-    released = program_of(SIXTH_RELEASE, tmp_path)
-    cluster = ShippedCluster(tmp_path / "cluster")
-    for node in cluster.nodes.values():
-        node.program, newest = released, node.program
-    with cluster:
-        command(cluster[1], "cluster status --wait")
-        cluster[2].program = newest
-        cluster[2].restart()
-        command(cluster[1], "cluster status --wait")
-        verdicts = [node["verdict"] for node in checked(cluster[2]).values()]
-        assert verdicts == ["unsupported", "would_start", "unsupported"]
-        mend = other_topic_default(cluster)
-        assert "node 2" in command(cluster[1], "cluster status --wait --within 0", Exit.TIMEOUT).err
-        mend()
-        for key in (3, 1):
-            cluster[key].program = newest
-            cluster[key].restart()
-            command(cluster[1], "cluster status --wait --within 60")
-        assert {node["verdict"] for node in checked(cluster[1]).values()} == {"would_start"}
 
 
 @pytest.mark.nightly

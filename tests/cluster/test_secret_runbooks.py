@@ -20,7 +20,6 @@ from tests.cluster.rounds import ROUNDS, Rounds
 from tests.shipped import trail
 from tests.shipped.broker import BrokerDidNotStart, ShippedBroker
 from tests.shipped.cluster import ShippedCluster
-from tests.shipped.earlier import SIXTH_RELEASE, program_of
 from tests.shipped.tenants import api_of, make_tenant, rivven_as
 from tests.unit.peers.nodes import Authority
 
@@ -188,15 +187,3 @@ def test_with_the_operators_authority_a_valid_certificate_and_the_old_secret_adm
         rotate(cluster, old, secret_file(tmp_path / "next"))
         with pytest.raises(BrokerDidNotStart, match="same cluster secret"):
             cluster.add(3, tls=authority.issue(tmp_path, node_name(3)), secret=old).start()
-
-
-@pytest.mark.nightly
-def test_member_of_0_6_0_is_not_proven_and_stops_the_rotation(tmp_path):
-    cluster = ShippedCluster(tmp_path, 2)
-    cluster[1].program = program_of(SIXTH_RELEASE, tmp_path)
-    with cluster:
-        uses, newer = f"--uses {cluster.sections[1]['secret']} --within 0", {1: cluster[2]}
-        assert "upgrade all nodes" in run(cluster, f"check-secret {uses}", 16).stderr
-        found = verdicts(newer, uses, 17)
-        assert found == {1: ("not_proven", "its version 0.6.0 cannot tell; upgrade it"), 2: ("proven", "")}
-        assert "upgrade it" in run(newer, f"rotate-shared --leaked {'0' * 16} --yes", 16).stderr

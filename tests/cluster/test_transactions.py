@@ -11,14 +11,8 @@ from rivven.protocol import messages as m
 from rivven.protocol.api import ApiKey
 from tests.cli.operating import Cli
 from tests.cluster.served import coordinator
-from tests.conformance import sharing
 from tests.conformance.client import fresh
-from tests.conformance.member import Member, configure
-from tests.conformance.streaming import Thread, part
-from tests.conformance.transactional import Transactional, committed_values, settled, stable_offset, worst
-from tests.interop.subscriptions import listed, subscribe
-from tests.shipped.cluster import ShippedCluster
-from tests.shipped.command import RIVVEN
+from tests.conformance.transactional import Transactional, committed_values, stable_offset, worst
 from tests.shipped.waiting import until
 
 pytestmark = [pytest.mark.cluster, pytest.mark.slow, pytest.mark.timeout(300)]
@@ -78,50 +72,6 @@ def test_librdkafka_commits_a_transaction_after_its_coordinator_and_partition_le
     producer.produce(topic, b"after")
     producer.commit_transaction(120)
     cluster.until(lambda: values(cluster, topic) == [b"before", b"after"], "the commit")
-
-
-def test_transactions_become_available_after_the_cluster_level_is_upgraded(tmp_path):
-    cluster = ShippedCluster(tmp_path, 1)
-    cluster.patch(1, "from rivven.cluster.metadata import nodes\nnodes.LEVELS = (1, 1)\n")
-    with cluster:
-        cluster[1].program = RIVVEN
-        cluster[1].restart()
-        with cluster.client(1) as client:
-
-            def features():
-                request = m.ApiVersionsRequest(client_software_name="a", client_software_version="1")
-                return {
-                    each.name: each.max_version_level
-                    for each in settled(client, 4, request).finalized_features
-                }
-
-            assert "transaction.version" not in features() and "group.version" not in features()
-            share = m.ShareGroupHeartbeatRequest(group_id="s", member_id="m", subscribed_topic_names=["t"])
-            assert "share.version" not in features()
-            assert worst(settled(client, 1, share)) == E.UNSUPPORTED_VERSION
-            member = Member(client, "g", "t")
-            assert member.join() == configure(client, "g", session_timeout=50_000) == E.UNSUPPORTED_VERSION
-            assert (
-                "cluster upgrade"
-                in settled(client, 3, m.FindCoordinatorRequest(key="x", key_type=1)).error_message
-            )
-            assert Transactional(client).init() == E.TRANSACTIONAL_ID_AUTHORIZATION_FAILED
-            update = m.UpdateFeaturesRequest.FeatureUpdateKey(
-                feature="rivven.cluster.version", max_version_level=2
-            )
-            assert worst(settled(client, 2, m.UpdateFeaturesRequest(feature_updates=[update]))) == 0
-            assert (features()["transaction.version"], Transactional(client).init()) == (2, 0)
-            assert (features()["group.version"], member.join()) == (1, 0)
-            assert (features()["share.version"], worst(settled(client, 1, share))) == (1, 0)
-
-            thread = Thread(client, "application", part("t"))
-            assert "streams.version" not in features() and thread.join() == E.UNSUPPORTED_VERSION
-            assert sharing.configure(client, "g", "streams", num_standby_replicas=1) == E.UNSUPPORTED_VERSION
-            assert subscribe(client, "all", metrics="*") == E.UNSUPPORTED_VERSION
-            update.max_version_level = 3
-            assert worst(settled(client, 2, m.UpdateFeaturesRequest(feature_updates=[update]))) == 0
-            assert (subscribe(client, "all", metrics="*"), listed(client)) == (0, ["all"])
-            assert (features()["streams.version"], thread.join()) == (1, 0)
 
 
 @pytest.mark.nightly

@@ -9,7 +9,6 @@ from confluent_kafka.admin import AdminClient, AlterConfigOpType, ConfigEntry, C
 from rivven_client.failures import ClientFailed
 from tests.cluster.machines import JOIN, Site, section, until
 from tests.shipped.cluster import ShippedCluster
-from tests.shipped.earlier import SIXTH_RELEASE, program_of
 from tests.shipped.tenants import api_of
 
 pytestmark = [pytest.mark.cluster, pytest.mark.timeout(400)]
@@ -85,27 +84,6 @@ def test_each_kind_of_unclean_election_keeps_the_records_that_a_stale_replica_ha
             api.post(ELECTIONS, {"unclean": True, "items": []})
         assert confirmed(api.post(ELECTIONS, {"unclean": True, "dry_run": True}))["elected"] == 1
         assert read(cluster, "by-api") == VALUES
-
-
-@pytest.mark.nightly
-def test_unclean_election_never_picks_the_empty_replica_while_some_nodes_run_0_6_0(tmp_path):
-    cluster = ShippedCluster(tmp_path / "nodes")
-    cluster.patch(1, "from rivven.cluster.metadata import nodes\nnodes.LEVELS = (1, 10)")
-    cluster[3].program = program_of(SIXTH_RELEASE, tmp_path)
-    with cluster:
-        assert cluster[1].stop() == 0
-        cluster[1].program = cluster[2].program
-        cluster.start(1)
-        cluster.wait_whole()
-        api = leave_an_empty_replica_and_a_stale_one(cluster, "orders")
-        cluster.start(2)
-        asked = {"topic": "orders", "unclean": True}
-        while cluster.quorum().leader_id == 3:
-            assert "would elect node 2" in api.post(ELECTIONS, asked)["items"][0]["refusal"]
-            cluster[3].restart()
-        assert api_of(cluster[3]).post(ELECTIONS, asked) == {"elected": 0, "impossible": 1}
-        assert api.post(ELECTIONS, asked)["items"][0]["leader"] == 3
-        assert read(cluster, "orders") == VALUES
 
 
 @pytest.mark.nightly

@@ -53,6 +53,8 @@ class Subject:
     secrets: tuple[str | bytes, ...] = ()
     completes: bool = True
     unknown_name: str = "no-such-key"
+    remembers_keys: bool = True
+    """Whether the provider can tell a key that it never had from a destroyed one."""
     said: list[str] = field(default_factory=list)
 
     def refused(self, kind: type[KeyProviderError], call: Callable[[], object]) -> None:
@@ -111,7 +113,8 @@ class Conformance:
         subject.refused(KeyGone, lambda: provider.current_id(subject.unknown_name))
         subject.refused(KeyGone, lambda: provider.wrap(subject.unknown_name, PLAIN, CONTEXT))
         subject.refused(KeyGone, lambda: provider.describe(subject.unknown_name))
-        subject.refused(KeyGone, lambda: provider.destroy(subject.unknown_id))
+        if subject.remembers_keys:
+            subject.refused(KeyGone, lambda: provider.destroy(subject.unknown_id))
 
     def test_key_provider_refuses_foreign_keys_oversized_input_and_destroying_the_current_key(
         self, subject: Subject

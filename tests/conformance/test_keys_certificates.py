@@ -46,7 +46,7 @@ def test_shred_command_outputs_every_certificate_and_names_dead_letter_topics(
     client.produced(client.create_topic(name), b"new")
     letters = client.create_topic(f"dlq.{name}", **TAKES_LETTERS)
     assert send_dead_letters(client, name, letters) == send_dead_letters(client, name, "") == 0
-    mask = {"name": name, "type": "MaskField", "topics": [name], "config": {"fields": ["card"]}}
+    mask = {"name": name, "type": "MaskField", "topics": [fresh()], "config": {"fields": ["card"]}}
     warnings = admin.api.patch("/v1/rules", {"rules": [mask], "dry_run": True})["warnings"]
     assert any("earlier copies" in each and letters in each for each in warnings)
 

@@ -11,6 +11,7 @@ import pytest
 
 from rivven_cli.exits import Exit
 from tests.conformance.client import Client
+from tests.conformance.web import web_of
 from tests.conformance.wire import Refused
 from tests.shipped.broker import RIVVEN, ShippedBroker
 from tests.shipped.command import execute
@@ -54,6 +55,28 @@ def test_reset_password_replaces_the_old_password_and_is_audited(own_directory: 
     assert before["resource"] == f"user:{found.user}" and found.password not in log.read_text()
     verified = execute([RIVVEN, "audit", "verify", log.parent], text=False)
     assert verified.returncode == 0, verified
+
+
+NEVER_STORES_REVOCATIONS = """
+import asyncio
+from rivven.identity.tokens.token_owners import TokenOwners
+TokenOwners.store = lambda _: asyncio.sleep(0)
+"""
+
+
+def test_reset_password_revives_no_token_whose_revocation_a_crash_has_prevented(own_directory: Path) -> None:
+    with ShippedBroker(own_directory).patch(NEVER_STORES_REVOCATIONS) as broker:
+        token = web_of(broker).post("/v1/tokens", {"name": "leaked"}).json["token"]
+        assert web_of(broker).with_token(token).get("/v1/whoami").status == 200
+        assert web_of(broker).ask("PATCH", f"/v1/users/{broker.admin.user}", {"enabled": False}).status == 200
+        broker.kill()
+
+        done = reset(broker, broker.admin.user)
+        broker.admin = Account(broker.admin.user, json.loads(done.stdout)["password"])
+        broker.program = RIVVEN
+        broker.start()
+        assert web_of(broker).get("/v1/whoami").status == 200
+        assert web_of(broker).with_token(token).get("/v1/whoami").status == 401
 
 
 @pytest.mark.nightly

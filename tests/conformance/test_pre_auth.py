@@ -17,7 +17,7 @@ import pytest
 from rivven.protocol import messages as m
 from rivven.protocol.api import APIS, TELEMETRY_APIS, ApiKey
 from rivven.protocol.codec import parse_response
-from rivven.protocol.primitives import uvarint
+from rivven_shared.varints import uvarint
 from tests.conformance.answers import Names
 from tests.conformance.calls import CALLS
 from tests.conformance.client import Client, fresh

@@ -301,7 +301,9 @@ def test_quota_command_and_kafka_api_show_the_same_quotas(
         return execute(command)
 
     name = fresh("user")
-    done = rivven("set", "--user", name, "--client-id", "<default>", "producer_byte_rate=1000", "-o", "json")
+    done = rivven(
+        "alter", "--user", name, "--client-id", "<default>", "producer_byte_rate=1000", "-o", "json"
+    )
     assert done.returncode == 0, done.stderr
     entity: QuotaEntity = (("client-id", None), ("user", name))
     assert described(admin, ("user", 0, name)) == {entity: {"producer_byte_rate": 1000.0}}
@@ -311,14 +313,14 @@ def test_quota_command_and_kafka_api_show_the_same_quotas(
         "quota": "producer_byte_rate",
         "value": 1000.0,
     } in rows
-    assert rivven("remove", "--user", name, "--client-id", "<default>", "producer_byte_rate").returncode == 0
+    assert rivven("delete", "--user", name, "--client-id", "<default>", "producer_byte_rate").returncode == 0
     assert described(admin, ("user", 0, name)) == {}
 
     for arguments, reason in (
-        (("set", "--user", name, "nonsense=1"), "nonsense is not a quota for the entity type user"),
-        (("set", "--user", name, "producer_byte_rate=fast"), "NAME=NUMBER"),
-        (("set", "producer_byte_rate=1"), "--user, --client-id, --ip or --topic"),
-        (("set", "--ip", "nowhere", "connection_creation_rate=1"), "is not an IP address"),
+        (("alter", "--user", name, "nonsense=1"), "nonsense is not a quota for the entity type user"),
+        (("alter", "--user", name, "producer_byte_rate=fast"), "NAME=NUMBER"),
+        (("alter", "producer_byte_rate=1"), "--user, --client-id, --ip or --topic"),
+        (("alter", "--ip", "nowhere", "connection_creation_rate=1"), "is not an IP address"),
     ):
         done = rivven(*arguments)
         assert done.returncode != 0

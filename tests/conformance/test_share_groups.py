@@ -7,7 +7,7 @@ import pytest
 from rivven.errors import ErrorCode as E
 from rivven.protocol import messages as m
 from rivven.types import Operation, ResourceType
-from tests.conformance.client import Client, fresh
+from tests.conformance.client import Client, fresh, read_all
 from tests.conformance.in_a_namespace import NO_GROUP_ID
 from tests.conformance.member import Member, classic_join, listed
 from tests.conformance.settings import set_quotas
@@ -91,6 +91,25 @@ def test_parked_share_fetch_gets_a_record_whose_lock_expires(admin):
     assert (one.wait(), one.answer.acquisition_lock_timeout_ms) == ([(b"a", 1)], 100)
     assert two.fetch(max_wait_ms=60_000) == [(b"a", 2)]
     assert one.acknowledge((0, 0, ACCEPT)) == E.INVALID_RECORD_STATE
+
+
+def test_share_fetch_of_few_records_gets_only_their_part_of_a_large_batch(admin):
+    values = [b"%03d" % number * 100 for number in range(100)]
+    _, one, two = queue(admin, *values)
+    assert one.wait(max_records=2, share_acquire_mode=1) == [(values[0], 1), (values[1], 1)]
+    assert two.fetch(max_records=1, share_acquire_mode=1) == [(values[2], 1)]
+    assert [each.offset for each in read_all(two.answer.responses[0].partitions[0].records)] == [2]
+    # The records of one fetch need not be neighbours.
+    found = one.fetch((0, 1, ACCEPT, RELEASE), max_records=2, share_acquire_mode=1)
+    assert found == [(values[1], 2), (values[3], 1)]
+
+
+def test_share_fetch_of_few_records_gets_all_of_them_however_large_they_are(admin):
+    name, one, _ = queue(admin)
+    values = [b"%d" % number * 5_000 for number in range(4)]
+    for value in values:
+        admin.produced(name, value)
+    assert one.wait(max_records=3) == [(value, 1) for value in values[:3]]
 
 
 def test_share_group_bounds_its_unacknowledged_records(admin):

@@ -60,10 +60,10 @@ def test_no_acl_binds_the_super_user_until_it_is_demoted(broker: ShippedBroker) 
     broker.restart()
     with Client(broker.connection()) as admin:
         assert admin.produce(topic, batch(b"v")).error_code == 0
-        assert '"super_user": true' in user(broker, "show", ADMIN, "-o", "json").stdout
+        assert '"super_user": true' in user(broker, "describe", ADMIN, "-o", "json").stdout
         assert user(broker, "demote", ADMIN, "--yes").returncode == 0
         assert admin.produce(topic, batch(b"v")).error_code == E.TOPIC_AUTHORIZATION_FAILED
-        assert '"super_user": false' in user(broker, "show", ADMIN, "-o", "json").stdout
+        assert '"super_user": false' in user(broker, "describe", ADMIN, "-o", "json").stdout
 
 
 def test_later_user_with_the_name_of_a_deleted_super_user_is_an_ordinary_user(broker: ShippedBroker) -> None:

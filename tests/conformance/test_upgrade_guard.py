@@ -4,8 +4,6 @@ import pytest
 
 from rivven_cli.exits import Exit
 from tests.conformance.key_sites import KeySite, at_keyring
-from tests.shipped.command import RIVVEN
-from tests.shipped.earlier import SEVENTH_RELEASE, program_of
 from tests.shipped.restarts import checked, command
 
 pytestmark = pytest.mark.slow
@@ -13,13 +11,9 @@ pytestmark = pytest.mark.slow
 GUARD = "cluster check-restart --losses-only"
 
 
-@pytest.fixture(
-    scope="module", params=["this version", pytest.param(SEVENTH_RELEASE, marks=pytest.mark.nightly)]
-)
-def running(request, tmp_path_factory):
+@pytest.fixture(scope="module")
+def running(tmp_path_factory):
     site = KeySite(tmp_path_factory.mktemp("guard"), at_keyring())
-    if request.param == SEVENTH_RELEASE:
-        site.broker.program = program_of(SEVENTH_RELEASE, site.directory)
     with site:
         site.create("orders")
         yield site
@@ -61,10 +55,9 @@ def test_plain_check_objects_to_a_mistyped_path_unless_the_charts_variable_is_se
 
 
 @pytest.mark.nightly
-def test_mistyped_setting_of_the_keys_passes_if_the_broker_can_tell_it_from_a_loss(site):
+def test_mistyped_setting_of_the_keys_is_no_loss_and_passes(site):
     edit(site, "key_source", "file: {path: /no/such/keyring}\n    key_source")
-    code = Exit.OK if site.broker.program == RIVVEN else Exit.CLUSTER
-    assert "/no/such/keyring" in command(site.broker, GUARD, code).out
+    assert "/no/such/keyring" in command(site.broker, GUARD).out
 
 
 @pytest.mark.nightly

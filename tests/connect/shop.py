@@ -110,6 +110,12 @@ class Shop:
             return changes.until(number, lambda: self.source.done() and self.source.exception())
 
 
+class ShopWithAdminApi(Shop):
+    def connection(self, account=None):
+        settings = self.broker.connection(account=account).librdkafka()
+        return Connection(Profile("test", settings, self.broker.admin_url()))
+
+
 def line_of(source):
     stopped = source.exception(120)
     assert isinstance(stopped, SourceStopped), repr(stopped)

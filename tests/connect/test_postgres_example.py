@@ -47,7 +47,8 @@ def test_postgres_example_masks_values_before_they_leave_the_runner(tmp_path):
 
         snapshot, deletion, _, creation = (each.value and json.loads(each.value) for each in read("orders"))
         masked = {"name": "Ann", "ssn": "***-**-1120", "credit_card": "****-****-****-1111"}
-        assert snapshot["after"] == deletion["before"] == masked | {"id": 1, "email": "a***@example.com"}
+        assert snapshot["after"] == masked | {"id": 1, "email": "a***@example.com"}
+        assert deletion["before"] == {"id": 1, "name": "", "email": None, "ssn": None, "credit_card": None}
         assert creation["after"] == masked | {"id": 2, "email": "b***@example.org"}
         tokens = {json.loads(each.key)["id"] for each in read("keys")}
         assert [len(token) for token in tokens] == [26, 26]

@@ -370,5 +370,5 @@ def test_postgres_slot_and_position_from_0_4_0_survive_a_failover_after_the_upgr
         shop.sql("insert into orders values (2)")
         shop.read(2)
     shop.sql("insert into orders values (3)")
-    with servers.runner(tmp_path / "back", **released) as runner:
+    with servers.runner(tmp_path / "again", config=released["config"]) as runner:
         assert [value["op"] for _, value in servers.agree(runner.logged)] == list("rcc")

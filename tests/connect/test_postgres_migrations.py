@@ -414,7 +414,6 @@ def test_postgres_source_names_partitions_that_lack_their_tables_replica_identit
     for lacking in ("public.early, public.late", "public.late"):
         (warning,) = warnings_of(shop, "events")
         assert f"public.events does not reach its partitions {lacking}, so" in warning
-        assert "`before`" in warning
         shop.sql(warning.partition("run for each: ")[2])
     assert not warnings_of(shop, "events")
 
@@ -483,9 +482,8 @@ def test_postgres_partitions_with_their_own_keys_need_replica_identity_full(shop
         """create table logs (id int, note text) partition by list (note);
         create table rest partition of logs (primary key (id)) default; insert into logs values (1, 'a')"""
     )
-    assert "`before`" in shop.refusal("logs")
     shop.follow_advice("public.logs has no key", "logs")
-    assert ["`before`" in each for each in warnings_of(shop, "logs")] == [True]
+    assert ["each new partition" in each for each in warnings_of(shop, "logs")] == [True]
     with shop.streaming("logs"):
         shop.sql("update logs set note = 'b'")
         shop.agrees("logs")

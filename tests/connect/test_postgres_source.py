@@ -140,7 +140,7 @@ def test_partitioned_postgres_table_listed_later_gets_its_snapshot(shop):
 def test_postgres_table_without_a_key_is_refused_until_it_has_replica_identity_full(shop):
     shop.sql("create table notes (note text); insert into notes values ('a')")
     line = shop.refusal("notes")
-    assert line.endswith("ALTER TABLE public.notes REPLICA IDENTITY FULL") and "`before`" in line
+    assert line.endswith("ALTER TABLE public.notes REPLICA IDENTITY FULL")
     shop.sql("update notes set note = 'b'")
     shop.sql("alter table notes replica identity full")
     with shop.streaming("notes"), shop.changes("notes") as changes:

@@ -6,26 +6,20 @@ import re
 import secrets
 import signal
 from contextlib import closing, contextmanager
-from types import SimpleNamespace
 
 import pytest
 from confluent_kafka import TopicPartition
 
 from rivven_client.admin import rest
 from rivven_client.admin.topics import add_partitions, alter_topic, create_topic, delete_topic
-from rivven_client.connection import Connection
-from rivven_client.profile import Profile
 from rivven_connect.config import SourceEntry, section
 from rivven_connect.postgres import capture, stopped_tables
 from rivven_connect.postgres.dry_run import check_source
 from rivven_connect.postgres.topic_states import TopicMasks, TopicStates
-from tests.architecture.source import ROOT
 from tests.conformance.client import Client
 from tests.connect.postgres import Postgres
-from tests.connect.shop import Shop, line_of
-from tests.dev.runbook import blocks
+from tests.connect.shop import Shop, ShopWithAdminApi, line_of
 from tests.features.transforms.runners import CommittedReader, Runner
-from tests.shipped.command import RIVVEN, execute
 from tests.shipped.connection import Account
 from tests.shipped.earlier import EIGHTH_RELEASE, SEVENTH_RELEASE, program_of
 from tests.shipped.plain_logins import PlainLoginBroker
@@ -63,12 +57,6 @@ def quick(monkeypatch):
     monkeypatch.setattr(capture, "CATALOG_S", 0.2)
     monkeypatch.setattr(capture, "IDLE_S", 0.2)
     monkeypatch.setattr(stopped_tables, "RETRY_S", 1)
-
-
-class ShopWithAdminApi(Shop):
-    def connection(self, account=None):
-        settings = self.broker.connection(account=account).librdkafka()
-        return Connection(Profile("test", settings, self.broker.admin_url()))
 
 
 @pytest.fixture
@@ -481,15 +469,10 @@ def test_position_of_0_7_0_opens_with_snapshots_only_of_changed_tables(shop, tmp
     config = shop.postgres.source_config(shop.name, ["orders", *others])
     block = {"connector": "postgres-cdc", "config": config}
     released = program_of(SEVENTH_RELEASE, tmp_path)
-
-    def run_release(folder):
-        with Runner(shop.broker, tmp_path / folder, program=released, sources={shop.name: block}) as runner:
-            runner.until(lambda: "the source streams" in runner.logged())
-            runner.stop()
-        shop.released()
-        return runner.logged()
-
-    run_release("before")
+    with Runner(shop.broker, tmp_path / "before", program=released, sources={shop.name: block}) as runner:
+        runner.until(lambda: "the source streams" in runner.logged())
+        runner.stop()
+    shop.released()
     delete_topic(shop.connection(), f"{shop.name}.public.emptied")
     shop.sql("alter table retyped alter at type time(6)")
     with shop.streaming("orders", *others, transforms=source_mask(tmp_path, "a", fields=["mail"])):
@@ -497,14 +480,9 @@ def test_position_of_0_7_0_opens_with_snapshots_only_of_changed_tables(shop, tmp
         shop.agrees("retyped", rows=[{"id": 1, "at": 1_000_000}])
         shop.agrees("masked", rows=[{"mail": "****"}])
         assert settled(shop) == "rr"
-    assert "snapshot" not in run_release("after")
 
 
 LACKED = "lack large values"
-
-
-def compact(shop):
-    create_topic(shop.connection(), shop.topic, 1, {"cleanup.policy": "compact"}, validate_only=False)
 
 
 def store_large_note(shop):
@@ -513,7 +491,6 @@ def store_large_note(shop):
 
 
 def advised_statement(line):
-    assert "masks" in line and "`before`" in line
     return re.search(r"ALTER TABLE \S+ REPLICA IDENTITY FULL", line)[0]
 
 
@@ -537,69 +514,15 @@ def test_record_without_an_unchanged_large_value_is_reported_until_the_remedy(sh
     assert not warnings(shop, admin)
 
 
-def test_compacted_topic_of_large_values_warns_in_check_log_and_status_before_a_loss(shop, admin, tmp_path):
-    compact(shop)
-    store_large_note(shop)
-    runner = runner_of(shop, tmp_path)
-
-    def printed(*words):
-        done = execute([RIVVEN, *words, "--command-config", runner.login])
-        assert done.returncode == 0, done.stderr
-        return done.stdout
-
-    statement = advised_statement(printed("connect", "--config", runner.config, "--check"))
-    with runner:
-        runner.says("REPLICA IDENTITY FULL")
-        runner.until(lambda: "REPLICA IDENTITY FULL" in printed("source", "list"))
-        assert "is compacted" in runner.logged() and "`resnapshot`" in printed("source", "list")
-        shop.sql(statement)
-        runner.until(lambda: "REPLICA IDENTITY" not in printed("source", "list"))
-        shop.sql("update orders set state = 'paid'")
-        shop.source = SimpleNamespace(done=lambda: False)
-        shop.agrees()
-    assert not warnings(shop, admin)
-
-
-@pytest.mark.parametrize("table", ["as in the guide", "small values", "compressed values"])
-def test_compacted_topic_whose_records_are_whole_gets_no_warning(shop, admin, table):
-    compact(shop)
-    if table == "as in the guide":
-        store_large_note(shop)
-        shop.sql(blocks(ROOT / "docs/use/postgres.md", "Run a source")[0][1])
-    else:
-        shop.sql("alter table orders add state text")
-        shop.sql("update orders set note = repeat('a', %s)", 10 if table == "small values" else 10_000)
-    with shop.streaming():
-        shop.sql("update orders set state = 'paid'")
-        shop.agrees()
-        settled(shop)
-        assert not doubts(shop) and not warnings(shop, admin)
-
-
-def test_large_values_of_a_partition_need_the_identity_of_that_partition(shop, admin):
-    shop.sql(
-        "drop table orders; create table orders (id int primary key, note text) partition by range (id);"
-        f"create table rest partition of orders default; {ROWS}; alter table orders replica identity full"
-    )
-    compact(shop)
-    store_large_note(shop)
-    assert "also for each partition" in warnings(shop, admin)
-    shop.sql("alter table rest replica identity full")
-    with shop.streaming():
-        shop.sql("update orders set state = 'paid'")
-        shop.agrees()
-        settled(shop)
-        assert not doubts(shop) and not warnings(shop, admin)
-
-
-def test_remedy_for_large_values_keeps_a_key_that_is_only_a_replica_identity(shop, admin):
+def test_remedy_for_large_values_keeps_a_key_that_is_only_a_replica_identity(shop):
     shop.sql(
         "alter table orders drop constraint orders_pkey; create unique index by_id on orders (id);"
         "alter table orders replica identity using index by_id"
     )
-    compact(shop)
     store_large_note(shop)
-    assert "primary key" in warnings(shop, admin)
+    with shop.streaming():
+        shop.sql("update orders set state = 'paid'")
+        has_doubt(shop, "make its key a primary key")
 
 
 def test_killed_runner_leaves_no_slot_of_a_snapshot_that_waits(shop, tmp_path):

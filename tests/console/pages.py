@@ -71,6 +71,13 @@ class Console(Browser):
         self.click("Done")
         return secret
 
+    def token(self) -> dict[str, str]:
+        """The values of a new or rotated token, by their titles."""
+        self.sees("Copy it now")
+        shown = dict(zip(self.texts("dialog strong"), self.texts("dialog code"), strict=True))
+        self.click("Done")
+        return shown
+
     def picture(self, name):
         assert f"(../console/{name}.png)" in (ROOT / "docs/operate/console.md").read_text()
         if SCREENSHOTS:

@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import json
 
+from rivven.protocol import messages as m
+from rivven.protocol.api import ApiKey
 from rivven.records.batch import Record, build_batch
 from tests.conformance.client import Client, now_ms
 from tests.conformance.transactional import Transactional
@@ -33,6 +35,21 @@ def order(number: int) -> bytes:
     return json.dumps(
         {"id": 7000 + number, "status": status, "total": number * 737 % 20_000 / 100, "items": items}
     ).encode()
+
+
+def join_as_runner(kafka: Client, group: str) -> None:
+    """Leaves an idle member in a transform's group for 30 minutes. Without one, the shop is unhealthy."""
+    protocol = m.JoinGroupRequest.JoinGroupRequestProtocol(name="range", metadata=bytes(10))  # No topics.
+    join = m.JoinGroupRequest(
+        group_id=group,
+        session_timeout_ms=1_800_000,
+        rebalance_timeout_ms=60_000,
+        protocol_type="consumer",
+        protocols=[protocol],
+    )
+    joined = kafka.call(ApiKey.JOIN_GROUP, 3, join)
+    sync = m.SyncGroupRequest(group_id=group, generation_id=joined.generation_id, member_id=joined.member_id)
+    assert kafka.call(ApiKey.SYNC_GROUP, 3, sync).error_code == 0
 
 
 def open_shop(broker, kafka: Client) -> None:
@@ -95,6 +112,7 @@ def open_shop(broker, kafka: Client) -> None:
         import_module(sdk, b"\0asm\1\0\0\0", "restock", 3)
         made = sdk.deploy_transform("restock", input="shipments", outputs=["inventory"])
         sdk.report_transform("restock", made["serial"], "runner-1", "started")
+    join_as_runner(kafka, "transform.restock")
     shipping = Transactional(kafka, "shipping-1")
     assert not shipping.init(900_000) and not shipping.add("shipments", "inventory")
     with Client(broker.connection(account=Account("alice", PASSWORD))) as alice:

@@ -555,10 +555,10 @@ def test_console_manages_api_tokens(console, broker):
     console.go("tokens")
     console.click("New token")
     console.submit("Create", name="nightly", owner="bob", scope="role:readonly")
-    first = console.secret()
+    first = console.token()["Token"]
     console.click("Rotate", row="nightly")
     console.submit("Rotate")
-    web = web_of(broker).with_token(second := console.secret())
+    web = web_of(broker).with_token(second := console.token()["Token"])
     assert first != second and web.get("/v1/whoami").json["scope"] == ["role:readonly"]
     console.click("Revoke", row="nightly")
     console.submit("Revoke")
@@ -765,7 +765,9 @@ def test_console_sorts_lists_and_deletes_only_after_confirmation(console, kafka)
         console.until(f"document.querySelector('tbody a').textContent === {json.dumps(first)}")
         console.press("Enter")
         console.until(f"document.querySelector('[aria-sort=ascending]')?.textContent === '{title}'")
-        assert console.texts("tbody td:first-child")[-1] == first and console.fits()
+        # The shop's idle runner reads no topic, and its group is sorted after those that have a lag.
+        names = [name for name in console.texts("tbody td:first-child") if name != "transform.restock"]
+        assert names[-1] == first and console.fits()
     console.go(f"topic?name={topic}&tab=consumers")
     console.sees(group, "4,999")
     console.click("Delete messages")

@@ -7,6 +7,7 @@ from tests.conformance.deleting import GRACE, deleted
 from tests.console.pages import Console
 from tests.shipped.broker import ShippedBroker
 from tests.shipped.browser import CHROMIUM
+from tests.shipped.registry import user_with
 
 pytestmark = [
     pytest.mark.nightly,
@@ -30,7 +31,13 @@ def test_console_lists_restores_and_purges_a_deleted_topic(tmp_path):
             console.submit("Purge")
             console.loses("scratch")
             console.click("Restore", row="orders")
-            console.submit("Restore", name="orders-back")
+            console.enter(name="orders back")
+            assert console.run("document.querySelector('dialog [name=name]').validity.patternMismatch")
+            user_with(broker, {"topic:public": ["consume"]})
+            console.enter(name="public")
+            console.click("Restore")
+            console.sees("restore it with “Restore even if somebody gains access”")
+            console.submit("Restore", name="orders-back ")
             console.click("Delete topic")
             console.sees("It can be restored for 1 hour")
         assert client.values("orders-back") == [b"x"]

@@ -229,9 +229,7 @@ def test_console_dead_letter_access_respects_rights_and_masks(broker, kafka, adm
     mask(admin, name, "write")
     assert b"masked on write" in own.ask("POST", "/group/redrive", **run_of(name)).text
     mask(admin, name)
-    assert shown() == ("ValueError", None, True)
     assert own.ask("POST", "/group/redrive", **run_of(name, force=True, skip=True)).status == 403
-    mask(admin, f"dlq.{name}")
     assert (shown(), kafka.values(name, 1)) == ((None, None, False), [])
 
 
@@ -247,7 +245,7 @@ def test_dead_letters_are_read_and_redriven_in_a_browser(broker, kafka, admin, t
         console.sees("Log in")
         console.log_in(reader)
         console.go(f"dead-letters?name={name}")
-        console.sees("ValueError The text is hidden")
+        console.sees(f"You read dlq.{name} masked")
         assert CARD not in console.text() and "Send back" not in console.text()
         console.log_in(broker.admin)
         console.go(f"group?name={blocked}")

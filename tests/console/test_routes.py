@@ -27,6 +27,7 @@ from tests.shipped import trail
 from tests.shipped.broker import ShippedBroker
 from tests.shipped.connection import Account
 from tests.shipped.dev import DevBroker
+from tests.shipped.tenants import admin_of
 from tests.shipped.waiting import until
 
 pytestmark = pytest.mark.medium
@@ -528,6 +529,20 @@ def test_console_asks_for_the_partition_of_a_key_if_the_caller_may_not_read(brok
     assert refused.status == 409 and "could not be read" in refused.json["detail"]
     kafka.allow(guest.name, Operation.READ, ResourceType.TOPIC, topic)
     assert guest.do("POST", route, **tombstone) == {"partition": 5, "offset": 1}
+
+
+def test_console_asks_for_the_partition_of_a_key_whose_record_a_mask_withholds(broker, kafka, admin, guest):
+    topic = kafka.create_topic(partitions=7)
+    route, tombstone = f"/topics/{topic}/messages", {"key": {"text": "schlüssel"}, "value": None}
+    admin.do("POST", route, key=tombstone["key"], value={"text": "plain text"}, partition=5)
+    mask = {"name": topic, "topics": [topic], "type": "MaskField", "config": {"fields": ["card"]}}
+    with admin_of(broker) as rules:
+        rules.add_data_rules([mask])
+    for operation in Operation.READ, Operation.WRITE:
+        kafka.allow(guest.name, operation, ResourceType.TOPIC, topic)
+    refused = guest.ask("POST", route, **tombstone)
+    assert refused.status == 409 and "a mask" in refused.json["detail"]
+    assert admin.do("POST", route, **tombstone) == {"partition": 5, "offset": 1}
 
 
 def test_console_api_deletes_messages_and_groups(broker, kafka, admin):

@@ -372,16 +372,13 @@ def test_helm_chart_lets_dns_queries_reach_any_host_unless_servers_are_named(ser
     ("image", "ipv6", "host"),
     [
         ({}, None, ""),
-        ({"tag": "v0.10.1-own"}, None, ""),
-        ({"tag": "0.5.0"}, None, "0.0.0.0"),
-        ({"tag": 2.1}, None, "0.0.0.0"),
-        ({"digest": "sha256:" + 64 * "0"}, None, "0.0.0.0"),
-        ({"tag": "stable"}, True, ""),
+        ({"tag": "stable"}, None, ""),
+        ({"digest": "sha256:" + 64 * "0"}, None, ""),
         ({}, False, "0.0.0.0"),
     ],
 )
 @pytest.mark.slow_variants
-def test_helm_chart_binds_ipv6_too_unless_the_image_may_be_too_old(image, ipv6, host):
+def test_helm_chart_binds_ipv6_too_unless_that_is_turned_off(image, ipv6, host):
     config = configurations(render(replicaCount=3, image=image, listeners=NODE_PORT | {"ipv6": ipv6}))[0]
     ports = [*config["listeners"], config["admin"], config["cluster"]["listener"]]
     assert [each["bind"] for each in ports] == [f"{host}:{port}" for port in (9092, 9095, 9094, 9393)]
@@ -392,11 +389,10 @@ def test_helm_chart_upgrade_keeps_the_address_families_of_a_running_release(name
     def admin_bind(**values):
         return configurations(namespace.install(replicaCount=3, **values))[0]["admin"]["bind"]
 
-    assert admin_bind(image={"tag": "0.5.0"}) == "0.0.0.0:9094"
+    assert admin_bind(listeners={"ipv6": False}) == "0.0.0.0:9094"
     assert admin_bind() == "0.0.0.0:9094"
     assert admin_bind(listeners={"ipv6": True}) == ":9094"
     assert admin_bind() == ":9094"
-    assert admin_bind(image={"tag": "0.5.0"}) == "0.0.0.0:9094"
 
 
 def test_helm_chart_jobs_have_only_the_privileges_they_need():

@@ -9,9 +9,8 @@ import pytest
 
 from tests.architecture.source import ROOT
 from tests.deployment.control_plane import HelmFailed, control_plane
-from tests.deployment.pods import CHECKOUT
 from tests.deployment.programs import by_name, program, run
-from tests.shipped.earlier import THIRD_RELEASE, export, write_program
+from tests.shipped.earlier import THIRD_RELEASE, export
 
 pytestmark = [pytest.mark.nightly, pytest.mark.interop, pytest.mark.no_fork, pytest.mark.timeout(900)]
 
@@ -93,13 +92,7 @@ def test_invalid_helm_upgrade_changes_nothing(plane):
     assert list(plane.logs) == ["rivven-check"]
 
 
-def test_helm_release_of_the_previous_chart_and_image_is_upgraded_and_rolled_back(plane, released):
-    (released / "bin").mkdir(exist_ok=True)
-    write_program(released / "bin/rivven", "/opt/released").chmod(0o755)
-    plane.image = CHECKOUT | {
-        "Files": CHECKOUT["Files"] | {"/opt/released": released},
-        "Env": [*CHECKOUT["Env"], "PATH=/opt/released/bin:/usr/bin:/bin"],
-    }
+def test_helm_release_of_an_earlier_chart_is_upgraded(plane, released):
     values = THREE | {"global": {"storageClass": "fast"}, "config": {"logging": {"level": "debug"}}}
     plane.helm("install", "rivven", released / "k8s/chart", **values)
     first, selected = state(plane), selectors(plane)
@@ -109,13 +102,6 @@ def test_helm_release_of_the_previous_chart_and_image_is_upgraded_and_rolled_bac
     assert state(plane)[1:] == first[1:] and selectors(plane) == selected
     plane.helm("upgrade", "rivven", CHART, **values, strictSelectors=True)
     assert selectors(plane) == [stateful_set(plane)["template"]["metadata"]["labels"]] * 2 != selected
-    plane.helm("rollback", "rivven", "3")
-    assert plane.logs == {"rivven-drain": ""}, "the shell has decided for the older image"
-    plane.helm("rollback", "rivven", "1", "--no-hooks")
-    assert state(plane) == first and selectors(plane) == selected
-    plane.helm("upgrade", "rivven", CHART, **FIVE)
-    with pytest.raises(HelmFailed, match="not done after"):  # The older image words it so.
-        plane.helm("rollback", "rivven", "3")
 
 
 def test_offline_rendered_manifests_fit_a_release_of_the_previous_chart(plane, released):

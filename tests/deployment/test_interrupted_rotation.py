@@ -1,4 +1,4 @@
-"""The upgrade page finds and finishes a rotation of the secret whose reloads have failed, as 0.8.0's do."""
+"""The changelog finds and finishes a rotation of the secret whose reloads have failed, as 0.8.0's do."""
 
 import re
 
@@ -31,7 +31,7 @@ def fail_to_reload_first_node(sandbox):
 
 
 def unused_secret_files(sandbox, host):
-    page = (ROOT / "docs/operate/upgrade-older.md").read_text()
+    page = (ROOT / "CHANGELOG.md").read_text()
     [command] = re.findall(r"`(sudo sh -c 'grep secret:.*?)`", page)
     setting, *files = sandbox.run(host, command).splitlines()
     return [file for file in files if file not in setting]

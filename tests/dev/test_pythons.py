@@ -60,8 +60,6 @@ def test_make_pythons_gives_each_version_its_own_environment(tmp_path: Path, cod
     called = (tmp_path / "called").read_text()
     assert f"VENV=.venv/pythons/{OTHER}" in called
     assert "tests/conformance/test_tls_reload.py" in called and "test_produce" not in called
-    assert "tests/generated/endings/test_endings.py" in called
-    assert "tests/client/test_closing_table.py" in called
 
 
 @pytest.mark.parametrize(

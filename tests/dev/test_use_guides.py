@@ -86,6 +86,7 @@ def test_work_queue_guide_leads_to_a_dead_letter_that_the_next_guide_sends_back(
 def test_http_guide_stores_records_and_reads_them_by_cursor(stranger):
     """In one shell, because the later blocks use the variables of the first."""
     sections = ("Store a record", "Send batches", "Read by cursor")
+    sections += ("Validate webhooks", "Recognize a retried webhook")
     steps = [block for heading in sections for block in read_section("http.md", heading)]
     assert len(steps) == (USE / "http.md").read_text().count("```console")
     assert "team" in stranger.types_with_curl("".join(steps))

@@ -12,8 +12,7 @@ from rivven.testing import Broker
 from tests.durability.ledger import Ledger
 from tests.durability.load import PARTITIONS, SETTLE_SECONDS_MAX, Load, Site, stored
 from tests.interop.reference import Reference
-from tests.shipped.broker import RIVVEN, BrokerDidNotStart, ShippedBroker
-from tests.shipped.earlier import FOURTH_RELEASE, program_of
+from tests.shipped.broker import ShippedBroker
 from tests.shipped.file_systems import fill, small_ext4
 from tests.shipped.wal import WIDE, in_wal, is_live, lose_unsynced, make_live, wal_files, write_to_all
 
@@ -108,32 +107,6 @@ def test_wal_files_are_removed_to_free_space_when_the_disk_fills(tmp_path, stop)
             assert not is_live(broker) and not wal_files(broker)
             broker.start()
             check(site, load, stop)
-
-
-def test_release_without_wal_support_opens_the_directory_only_after_a_clean_stop(tmp_path):
-    released = program_of(FOURTH_RELEASE, tmp_path)
-    with ShippedBroker(tmp_path / "broker").unharmed() as broker:
-        site = logging_site(broker)
-
-        def write(value: bytes) -> None:
-            producer = Producer(broker.connection().librdkafka())
-            for _ in range(2):
-                write_to_all(producer, site.topic, value, 1)
-            assert in_wal(broker, value)
-
-        write(b"before the kill")
-        broker.kill()
-        assert lose_unsynced(broker)
-        broker.program = released
-        with pytest.raises(BrokerDidNotStart, match="durable-ends: format 2 is newer than 1"):
-            broker.start()
-        broker.program = RIVVEN
-        make_live(broker.start().connection(), "wide", broker)
-        write(b"before the stop")
-        assert broker.stop() == 0 and not wal_files(broker)
-        broker.program = released
-        found = [each.value for each in Reference(broker.start().connection()).read(site.topic)]
-        assert found == [b"before the kill"] * 2 + [b"before the stop"] * 2
 
 
 def write_widely(settings) -> None:

@@ -11,7 +11,6 @@ from confluent_kafka import Producer
 from tests.interop.reference import Reference
 from tests.shipped.broker import RIVVEN, BrokerDidNotStart, ShippedBroker
 from tests.shipped.command import execute
-from tests.shipped.earlier import FIFTH_RELEASE, program_of
 from tests.shipped.wal import (
     WIDE,
     damage_record,
@@ -54,11 +53,6 @@ def test_start_refused_for_wal_problems_loses_no_record_and_each_printed_hint_fi
         def refused(said):
             with pytest.raises(BrokerDidNotStart, match=said):
                 broker.start()
-
-        broker.program = program_of(FIFTH_RELEASE, tmp_path)
-        refused("wal-0: format 2 is newer than 1")
-        assert execute([broker.program, "log", "repair", data, "--yes"]).returncode
-        broker.program = RIVVEN
 
         (data / "partitions").rename(tmp_path / "volume")
         (data / "partitions").mkdir()

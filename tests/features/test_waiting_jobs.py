@@ -85,6 +85,7 @@ def reader_of(broker, client, name):
 def mask(broker, name, when="read"):
     rule = {"name": name, "topics": [name], "type": "MaskField", "config": {"fields": ["card"], "when": when}}
     with admin_of(broker) as admin:
+        admin.alter_group(name, {"share.jobs.masked": "warn"})
         admin.add_data_rules([rule])
 
 

@@ -10,13 +10,11 @@ from rivven.protocol.api import APIS
 from tests.architecture.source import file_imports
 from tests.features.tenants.isolation.routes import catalogue
 from tests.generated.access import model
-from tests.generated.access.inspector import Disagreement
 from tests.generated.access.kafka_probes import WITHOUT_PERMISSION, kafka_probes
 from tests.generated.access.route_probes import route_probes, without_permission
 from tests.generated.access.scenario import access_scenario
 from tests.generated.driver import play
 from tests.seeds import seeds
-from tests.shipped.earlier import program_of
 
 SEEDS = seeds(3)
 STEPS = 60
@@ -30,17 +28,6 @@ STEPS_WITH_DIRECTORY = 50
 def test_requests_and_explain_agree_with_the_model(tmp_path, seed):
     with access_scenario(tmp_path, in_tenant=seed % 3 == 2) as scenario:
         play(scenario, seed, STEPS_WITH_DIRECTORY if scenario.site.has_directory_users else STEPS)
-
-
-@pytest.mark.nightly
-@pytest.mark.timeout(1200)
-def test_histories_find_the_faults_of_0_6_0(tmp_path):
-    """A command that fails is no `Disagreement`, so an option that it lacks does not count."""
-    program = program_of("f9bf25dd", tmp_path)
-    with pytest.raises(Disagreement):
-        for seed in range(3):
-            with access_scenario(tmp_path / str(seed), program=program) as scenario:
-                play(scenario, seed, STEPS)
 
 
 def test_every_api_with_a_permission_has_a_probe():

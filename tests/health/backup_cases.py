@@ -10,9 +10,6 @@ from tests.features.tiered_storage.backups import FEW_PARTITIONS, ORDERS, backed
 from tests.features.tiered_storage.seaweed import Seaweed
 from tests.features.tiered_storage.tiered import QUICK, TIERED, alter, produce, segments
 from tests.health.stage import findings_of, proves
-from tests.shipped.broker import RIVVEN
-from tests.shipped.cluster import ShippedCluster
-from tests.shipped.earlier import SIXTH_RELEASE, program_of
 from tests.shipped.plain_logins import PlainLoginBroker
 from tests.shipped.registry import user_with
 from tests.shipped.tenants import api_of
@@ -108,32 +105,3 @@ def backup_that_is_not_written(stage):
         assert not finding.unhealthy
         restart_with()
         stage.see_gone(node, "BACKUP_NOT_CURRENT")
-
-
-@proves("BACKUP_UNCHECKED", cluster=True)
-def backup_of_a_node_without_the_check(stage):
-    remote = stage.shared(s3_server).settings(**BACKUP)
-    cluster = ShippedCluster(
-        stage.directory, 2, settings=FEW_PARTITIONS, extra=QUICK_LOGINS | backed_up(remote)
-    )
-
-    def upgrade(node_id):
-        assert cluster[node_id].stop() == 0
-        cluster[node_id].program = RIVVEN
-        cluster.start(node_id)
-        cluster.wait_whole()
-
-    # Both begin with the older version, so that the cluster has a level that it knows.
-    cluster[1].program = cluster[2].program = program_of(SIXTH_RELEASE, stage.directory)
-    with cluster:
-        upgrade(1)
-
-        def named_nodes():
-            findings = findings_of(cluster[1], thorough=True)
-            return [each.nodes for each in findings if each.code == "BACKUP_UNCHECKED"]
-
-        # Node 1 is named too, until it has replaced the older version's heartbeat in the bucket.
-        cluster.until(lambda: named_nodes() == [(2,)], "a finding that names only node 2")
-        stage.see(cluster[1])
-        upgrade(2)
-        stage.see_gone(cluster[1])

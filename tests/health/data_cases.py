@@ -2,6 +2,7 @@
 
 from rivven.features.data_rules.unmatched_mask_warnings import TOPICS_MAX
 from tests.conformance.client import Client
+from tests.conformance.sharing import Sharer, configure
 from tests.features.data_rules.masks import mask
 from tests.features.tiered_storage.tiered import delete_records
 from tests.features.transforms import guests
@@ -11,6 +12,7 @@ from tests.health.stage import proves
 from tests.health.tenancy import broker_with_tenant, found_for
 from tests.shipped.registry import user_with
 from tests.shipped.tenants import admin_of
+from tests.shipped.waiting import until
 
 
 @proves("DATA_RULE_CONFLICT")
@@ -28,6 +30,26 @@ def mask_that_withholds_records(stage):
         assert found_for(broker, masked, "DATA_RULES_UNCHECKED")
         admin.remove_data_rules(["cards"])
         stage.see_gone(broker)
+
+
+@proves("JOBS_MASKED")
+def queue_that_waits_at_a_mask(stage):
+    broker, tenant = stage.shared(broker_with_tenant)
+    with Client(broker.connection()) as client, admin_of(broker) as admin:
+        client.produced(client.create_topic("refunds"), b'{"card": "4111"}')
+        assert configure(client, "refunds", auto_offset_reset="earliest", jobs_enable="true") == 0
+        admin.add_data_rules([mask("refunds")])
+        account = user_with(broker, {"topic:refunds": ["consume"], "group:refunds": ["join"]})
+        with Client(broker.connection(account=account)) as masked:
+            worker = Sharer(masked, "refunds")
+            until(lambda: not worker.fetch(max_wait_ms=200) and found_for(broker, None, "JOBS_MASKED"))
+            [finding] = stage.see(broker)
+            assert finding.subject == "queue refunds" and "unmask" in finding.text
+            for reader in tenant.account(), user_with(broker, {"cluster": ["describe"]}):
+                assert not found_for(broker, reader, "JOBS_MASKED")
+            admin.remove_data_rules(["cards"])
+            assert worker.wait() == [(b'{"card": "4111"}', 1)]
+            stage.see_gone(broker)
 
 
 @proves("DATA_RULES_UNCHECKED")

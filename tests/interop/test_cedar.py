@@ -264,7 +264,7 @@ def test_explain_names_every_cedar_forbid_and_the_audit_log_gives_the_same_reaso
         "user:admin": "authorization.super_users",
         "user:writer": "one-permit",
     }
-    shown = explained("show", "user:writer")
+    shown = explained("describe", "user:writer")
     assert [(effect["effect"], effect["operation"], effect["resource"]) for effect in shown["effects"]] == [
         ("allow", "WRITE", "topic:mine"),
         ("deny", "WRITE", "topic:theirs"),

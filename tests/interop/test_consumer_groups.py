@@ -148,6 +148,7 @@ def test_sdk_and_cli_manage_a_group_that_uses_the_new_consumer_protocol(login, w
     }
     with sync.Consumer(name, group=name, settings={"group.protocol": "consumer"}, **who) as consumer:
         assert next(consumer).value == b"1"
+        consumer.commit()
         info = cli.json("group", "describe", name)
         assert (info["state"], info["assignor"], len(info["members"])) == ("stable", "uniform", 1)
     member = Member(wire, name, name)

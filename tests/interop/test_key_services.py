@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 import os
 import time
 from collections.abc import Callable, Iterator
@@ -13,7 +14,7 @@ import pytest
 from rivven.config.storage import KmsConfig, VaultConfig
 from rivven.keys.kms import KmsProvider
 from rivven.keys.vault import VaultProvider
-from rivven_keys.provider import KeyGone, KeyProviderError, KeyRefused
+from rivven_keys.provider import KeyGone, KeyProviderError, KeyRefused, ProviderUnavailable
 from rivven_keys.vault_session import VaultSession
 from tests.conformance.key_providers import CONTEXT, PLAIN, Conformance, Subject
 from tests.shipped.kms import ACCESS_KEY, ACCOUNT, REGION, MotoServer
@@ -64,6 +65,7 @@ class TestMoto(Conformance):
                 ACCESS_KEY,
                 completes=False,
                 unknown_name="alias/no-such-key",
+                remembers_keys=False,
             )
             provider.close()
 
@@ -190,6 +192,49 @@ def test_openbao_key_provider_works_with_every_key_type_that_authenticates_a_con
             provider.unwrap(wrapped, {})
     finally:
         bao.delete_key("some-type")
+
+
+def test_openbao_key_that_its_owner_has_deleted_counts_as_destroyed(bao: OpenBao, connect: Connect) -> None:
+    bao.make_key("short-lived")
+    provider = connect(bao.url, bao.root_token)
+    old = provider.current_id("short-lived")
+    bao.delete_key("short-lived")
+    assert provider.destroy(old).complete
+
+
+def test_soft_deleted_openbao_key_is_refused_as_such_and_is_not_destroyed(
+    bao: OpenBao, connect: Connect
+) -> None:
+    bao.make_key("soft")
+    provider = connect(bao.url, bao.root_token)
+    wrapped = provider.wrap("soft", PLAIN, CONTEXT)
+    bao.types("bao delete transit/keys/soft/soft-delete")
+    for call in (lambda: provider.unwrap(wrapped, CONTEXT), lambda: provider.wrap("soft", PLAIN, CONTEXT)):
+        with pytest.raises(KeyRefused, match="soft-deleted"):
+            call()
+    assert provider.state(wrapped.key_id) == "disabled"
+
+
+def test_openbao_key_below_a_sealed_namespace_is_unavailable_and_not_destroyed(
+    bao: OpenBao, monkeypatch: pytest.MonkeyPatch, tmp_path: Path
+) -> None:
+    made = tmp_path / "namespace.json"
+    bao.types(f"bao namespace create -format=json -key-shares=1 -key-threshold=1 outer > {made}")
+    unseal = f"bao namespace unseal outer {json.loads(made.read_text())['key_shares'][0]}"
+    bao.types(
+        f"{unseal}; bao namespace create -ns=outer inner; bao secrets enable -ns=outer/inner transit;"
+        f" bao write -ns=outer/inner -f transit/keys/{KEY}"
+    )
+    monkeypatch.setenv("TEST_TOKEN", bao.root_token)
+    section = {"address": bao.url, "namespace": "outer/inner", "auth": {"token": "env:TEST_TOKEN"}}
+    with closing(VaultProvider(VaultConfig.model_validate(section))) as provider:
+        wrapped = provider.wrap("", PLAIN, CONTEXT)
+        bao.types("bao namespace seal outer")
+        for ask in (provider.destroy, provider.state, lambda _: provider.unwrap(wrapped, CONTEXT)):
+            with pytest.raises(ProviderUnavailable, match="sealed"):
+                ask(wrapped.key_id)
+        bao.types(unseal)
+        assert provider.unwrap(wrapped, CONTEXT) == PLAIN
 
 
 def test_revoked_openbao_token_is_refused(bao: OpenBao, connect: Connect) -> None:

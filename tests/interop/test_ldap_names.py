@@ -23,7 +23,7 @@ from tests.interop.samples import samples
 from tests.shipped.cluster import ShippedCluster
 from tests.shipped.command import execute
 from tests.shipped.connection import Account
-from tests.shipped.earlier import EIGHTH_RELEASE, RELEASED, program_of
+from tests.shipped.earlier import NINTH_RELEASE, RELEASED, program_of
 from tests.shipped.plain_logins import PlainLoginBroker
 from tests.shipped.slapd import GROUPS, Slapd, account, dn_of
 from tests.shipped.trail import events
@@ -360,31 +360,6 @@ def test_node_without_the_provider_follows_suspensions_and_returns_and_prevents_
 
 
 @pytest.mark.cluster
-def test_missing_users_grants_end_while_a_node_of_0_8_0_runs_whose_backup_would_free_them(slapd, tmp_path):
-    cluster = ShippedCluster(tmp_path / "cluster", 2, settings=SETTINGS, extra=auth(slapd, 1))
-    old, new = cluster[1], cluster[2]
-    old.program = program_of(EIGHTH_RELEASE, tmp_path)
-    with cluster:
-        tokens = {}
-        for name in ("left-during", "left-later"):
-            slapd.add_user(name)
-            Terminal(new)(f"role grant admin user:{name}")
-            tokens[name] = token_for(new, name)
-        slapd.delete("left-during")
-        cluster.until(lambda: state_of(new, tokens["left-during"]) == "revoked")
-        cluster.until(lambda: "user:left-during of admin" in str([*events(old), *events(new)]))
-
-        old.stop()
-        old.program = new.program
-        old.start()
-        cluster.wait_whole()
-        slapd.delete("left-later")
-        cluster.until(lambda: status_with(new, tokens["left-later"]) == 401)
-        outlast_grace_period(new, slapd, "abe")
-        assert state_of(new, tokens["left-later"]) != "revoked"
-
-
-@pytest.mark.cluster
 def test_bare_majority_starts_and_learns_the_suspensions(slapd, tmp_path):
     with ShippedCluster(tmp_path, settings=SETTINGS, extra=auth(slapd, 1)) as cluster:
         cluster[3].stop()
@@ -452,7 +427,7 @@ def test_restore_gives_namesakes_nothing_and_a_returning_user_everything(slapd, 
         broker.until(lambda: status_with(broker, tokens["returns"]) == 200)
 
 
-@pytest.mark.parametrize("commit", [RELEASED, pytest.param(EIGHTH_RELEASE, marks=pytest.mark.nightly)])
+@pytest.mark.parametrize("commit", [RELEASED, pytest.param(NINTH_RELEASE, marks=pytest.mark.nightly)])
 def test_release_opens_a_backup_with_the_directorys_users(slapd, tmp_path, commit):
     with broker_with_backup(slapd, tmp_path) as broker:
         token_for(broker, "ann")

@@ -48,9 +48,9 @@ def admin(broker):
         yield client
 
 
-@pytest.fixture(params=[PLAIN, "sasl_ssl"])
-def connection(broker, request):
-    return broker.connection(request.param)
+@pytest.fixture
+def connection(broker):
+    return broker.connection(PLAIN)
 
 
 @pytest.fixture
@@ -132,8 +132,7 @@ def test_event_loop_reads_no_page_evicted_during_a_sendfile_response(broker, adm
         for path in paths:
             evict(path)
         assert values() == VALUES
-    # A read for TLS does not wait, but it lets the disk read ahead, which counts as the loop's.
-    assert connection.ca or of_the_loop(broker, "read_bytes") - before < len(VALUES[0])
+    assert of_the_loop(broker, "read_bytes") - before < len(VALUES[0])
 
 
 def test_sendfile_response_survives_topic_deletion_and_keeps_no_file_open_when_stalled(

@@ -39,7 +39,7 @@ POLICIES = """
 @pytest.fixture(scope="module")
 def site(tmp_path_factory):
     directory = tmp_path_factory.mktemp("authorization")
-    site = Site(directory, in_tenant=False, program=None)
+    site = Site(directory, in_tenant=False)
     (directory / "policies").mkdir()
     authorization = {
         "authorizers": ["acl", "rbac", "cedar"],

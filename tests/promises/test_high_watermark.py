@@ -274,7 +274,7 @@ async def test_follower_goes_offline_instead_of_truncating_a_committed_record(wo
         await world.produce(A)
     await world.whole()
     copy = world.copy(2)
-    await truncate(world.up[2].replicas, copy, Diverged(copy.log.leader_epoch, 1), world.up[2].metrics)
+    await truncate(world.up[2].replicas, copy, Diverged(copy.log.leader_epoch, 1), 2, world.up[2].metrics)
     assert (copy.disputed, copy.online, copy.log_end_offset) == (True, False, 2)
 
 

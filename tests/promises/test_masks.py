@@ -239,6 +239,19 @@ def test_group_that_refuses_masked_jobs_gets_none(owner, analyst, kind):
     assert until(lambda: member.fetch() or worst(member.answer)) == E.TOPIC_AUTHORIZATION_FAILED
 
 
+def test_queue_gets_no_job_that_is_masked_on_read_by_default(owner, analyst):
+    topic = filled(owner)
+    assert sharing.configure(owner.kafka, topic, auto_offset_reset="earliest", jobs_enable="true") == 0
+    member = sharing.Sharer(analyst.kafka, topic)
+    assert until(lambda: member.fetch() or worst(member.answer)) == E.TOPIC_AUTHORIZATION_FAILED
+
+
+def test_mask_on_read_covers_the_dead_letter_topic_of_its_topics_name(owner, analyst):
+    topic = filled(owner, "dlq.masked")
+    assert analyst.kafka.values(topic) == over_http(analyst, topic) == [MASKED]
+    assert owner.kafka.values(topic) == [CLEAR]
+
+
 def test_client_that_asks_for_unmasked_records_is_refused_without_the_right(owner, analyst, monkeypatch):
     monkeypatch.setattr("tests.conformance.wire.CLIENT_ID", UNMASKED_READER)
     assert analyst.kafka.fetch(filled(owner), 0).error_code == E.TOPIC_AUTHORIZATION_FAILED

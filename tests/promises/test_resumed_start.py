@@ -7,7 +7,7 @@ from rivven.log.resume_point import RESUME_NAME
 from tests.conformance.client import Client, batch
 from tests.shipped.broker import ShippedBroker
 from tests.shipped.command import execute
-from tests.shipped.earlier import RELEASED, TENTH_RELEASE, program_of
+from tests.shipped.earlier import ELEVENTH_RELEASE, RELEASED, TENTH_RELEASE, program_of
 
 QUICK = "from rivven.log import checkpoint\ncheckpoint.CHECKPOINT_SECONDS = 0.1"
 CHECK_AT_ONCE = "from rivven.log import damage_check\ndamage_check.FIRST_SECONDS = 0"
@@ -42,7 +42,14 @@ def test_start_after_a_kill_knows_the_producers_and_finds_skipped_damage_in_the_
 
 @pytest.mark.slow
 @pytest.mark.parametrize("end", ["stop", "kill"])
-@pytest.mark.parametrize("commit", [RELEASED, pytest.param(TENTH_RELEASE, marks=pytest.mark.nightly)])
+@pytest.mark.parametrize(
+    "commit",
+    [
+        RELEASED,
+        pytest.param(ELEVENTH_RELEASE, marks=pytest.mark.nightly),
+        pytest.param(TENTH_RELEASE, marks=pytest.mark.nightly),
+    ],
+)
 def test_earlier_release_in_between_loses_nothing(tmp_path, commit, end):
     released, values = program_of(commit, tmp_path), [bytes([number]) * 50_000 for number in range(3)]
     with ShippedBroker(tmp_path).patch(QUICK, after_imports=True) as broker:
@@ -66,8 +73,8 @@ def test_earlier_release_in_between_loses_nothing(tmp_path, commit, end):
         broker.kill()
         # 0.9.1 removes the point. 0.9.2 uses it, and lists what it has skipped in a file of its own.
         skipped = point.with_name("skipped-batches.tmp")
-        assert point.exists() == (commit == RELEASED)
-        assert skipped.exists() == (commit == RELEASED and end == "kill")
+        assert point.exists() == (commit != TENTH_RELEASE)
+        assert skipped.exists() == (commit == ELEVENTH_RELEASE and end == "kill")
         broker.program = this
         with Client(broker.start().connection()) as client:
             assert [client.produce(topic, each).base_offset for each in sent] == [0, 1, 2]

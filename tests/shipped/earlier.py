@@ -9,8 +9,10 @@ from pathlib import Path
 
 import pytest
 
-RELEASED = "14eca8c7"
-"""0.9.2, which knows cluster level 11."""
+RELEASED = "819aefff"
+"""0.9.3, which knows cluster level 11."""
+ELEVENTH_RELEASE = "14eca8c7"
+"""0.9.2, which also knows cluster level 11: it lists the batches that a start has skipped in a file."""
 TENTH_RELEASE = "172bf0f2"
 """0.9.1, which also knows cluster level 11: no resume points, or unsent audit lines."""
 NINTH_RELEASE = "947db6ea"

@@ -16,6 +16,7 @@ import urllib.request
 import uuid
 from base64 import b64decode, b64encode
 from dataclasses import dataclass, field
+from functools import partial
 from pathlib import Path
 from typing import Any
 
@@ -28,6 +29,7 @@ from tests.shipped.scripted import Fault, Request, ScriptedServer
 
 REGION = "eu-central-1"
 ACCOUNT = "123456789012"
+OTHER_ACCOUNT = "999999999999"
 START_SECONDS_MAX = 60.0  # it imports for a second or two; CI machines are shared
 ACCESS_KEY = ("AKIDEXAMPLEOFATEST", "secret-access-key-of-a-test")
 _POLL_SECONDS = 0.05
@@ -104,13 +106,16 @@ class ScriptedKey:
     policy: str = "{}"
     deletion: float | None = None
     origin: str = "AWS_KMS"
+    related: dict[str, Any] | None = None
+    """The `MultiRegionConfiguration` of a multi-Region key."""
 
 
 class ScriptedKms(ScriptedServer):
     """KMS in memory: `keys` by ARN, `aliases` by name; a test changes them as an owner would.
 
     What moto lets pass is refused here as the service's documentation says: keys that are disabled or wait
-    for their deletion, a key that did not encrypt what it is asked to decrypt.
+    for their deletion, a key that did not encrypt what it is asked to decrypt, changes of another account's
+    key, and a new key whose policy its creator could not change.
     """
 
     ALIAS = "alias/rivven"
@@ -124,11 +129,26 @@ class ScriptedKms(ScriptedServer):
         self._late: dict[str, int] = {}
         self.hides = 0
         """How often the next new key is not found."""
+        self.allowed: set[str] | None = None
+        """The operations that the caller's IAM policy allows; None for all."""
 
-    def make(self, **fields: Any) -> ScriptedKey:
-        made = ScriptedKey(f"arn:aws:kms:{REGION}:{ACCOUNT}:key/{uuid.uuid4()}", **fields)
+    def make(self, account: str = ACCOUNT, prefix: str = "", **fields: Any) -> ScriptedKey:
+        made = ScriptedKey(f"arn:aws:kms:{REGION}:{account}:key/{prefix}{uuid.uuid4()}", **fields)
         self.keys[made.arn] = made
         return made
+
+    def make_multi_region(self, kind: str = "PRIMARY", *, alone: bool = False, **fields: Any) -> ScriptedKey:
+        """A PRIMARY or REPLICA. Unless it is `alone`, its counterpart is in eu-west-1."""
+        made = self.make(prefix="mrk-", **fields)
+        here = {"Arn": made.arn, "Region": REGION}
+        there = {"Arn": made.arn.replace(REGION, "eu-west-1"), "Region": "eu-west-1"}
+        primary, replica = (here, there) if kind == "PRIMARY" else (there, here)
+        replicas = [] if alone else [replica]
+        made.related = {"MultiRegionKeyType": kind, "PrimaryKey": primary, "ReplicaKeys": replicas}
+        return made
+
+    def _allows(self, operation: str) -> bool:
+        return self.allowed is None or operation in self.allowed
 
     def operation(self, request: Request) -> str:
         return request.headers.get("X-Amz-Target", request.path).removeprefix("TrentService.")
@@ -139,8 +159,13 @@ class ScriptedKms(ScriptedServer):
 
     def answer(self, request: Request) -> tuple[int, object]:
         operation, body = self.operation(request), request.body
+        if not self._allows(operation):
+            return _error("AccessDeniedException", "")
         if operation == "CreateKey":
-            made = self.make(description=body["Description"], policy=body["Policy"])
+            if not self._allows("PutKeyPolicy") and not body.get("BypassPolicyLockoutSafetyCheck"):
+                return _error("MalformedPolicyDocumentException", "")
+            make = partial(self.make_multi_region, alone=True) if body.get("MultiRegion") else self.make
+            made = make(description=body["Description"], policy=body["Policy"])
             self._late[made.arn] = self.hides
             return 200, {"KeyMetadata": self._metadata(made)}
         name = body.get("KeyId", body.get("TargetKeyId"))
@@ -150,6 +175,8 @@ class ScriptedKms(ScriptedServer):
             key = None
         if key is None or key.arn in self.hidden:
             return _error("NotFoundException", f"{name} does not exist")
+        if f":{ACCOUNT}:" not in key.arn and operation not in ("DescribeKey", "Encrypt", "Decrypt"):
+            return _error("AccessDeniedException", "")
         return getattr(self, f"_{xform_name(operation)}")(key, body)
 
     def _find(self, name: str) -> ScriptedKey | None:
@@ -200,6 +227,8 @@ class ScriptedKms(ScriptedServer):
             "Description": key.description,
             "Origin": key.origin,
         }
+        if key.related is not None:
+            metadata |= {"MultiRegion": True, "MultiRegionConfiguration": key.related}
         return metadata | ({"DeletionDate": key.deletion} if key.deletion is not None else {})
 
 

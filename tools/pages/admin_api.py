@@ -52,6 +52,7 @@ If it cannot be recorded, it is refused with 503.
   of listeners), else 421; probes may use any. An `Origin` of another site is refused. There is no CORS.
 - Errors are problem documents (RFC 9457, `application/problem+json`) with `title`, `status`, `detail`,
   a stable [`code`](#error-codes), and where applicable `facts`, `error` (Kafka's name) and `fields`.
+  In a body or query of more than 4 KiB, `fields` names only the first wrong item of each list or map.
 - Lists take `?limit=` (100 by default) and `?after=`, the `next` of the page before; `next` is null
   at the end.
 - Names in paths are percent-encoded, also `/` as `%2F`.

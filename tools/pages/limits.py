@@ -223,6 +223,17 @@ def limits_page() -> str:
             "  with the line's short fields, `part` (its number), `parts` (their count) and `text`. "
             "Concatenate the `text` values to get the line.",
             "",
+            "## Many users",
+            "",
+            "While topics have a grace period, deleting one records which users and tokens may read it. "
+            "That takes about 0.6 seconds for each topic beside 9,000 users,",
+            "and 2 seconds with as many tokens and Cedar policies in use. The time grows in proportion to "
+            "the users and tokens, and other clients are served meanwhile.",
+            "Commands wait for 15 seconds by default, so raise `--timeout` to delete many topics at once.",
+            "",
+            "librdkafka cannot list more than 10,000 users. Beyond that, `rivven user list` and "
+            "`Admin.users()` ask the Admin API, so they need its address.",
+            "",
         ]
     )
 

@@ -124,7 +124,7 @@ spec:
       env:
         - {name: XDG_CONFIG_HOME, value: /etc/rivven-profile}
         {{- if eq $field "initContainers" }}
-        # It waits for nodes, and restarts none. This is a variable because an older image refuses the option.
+        # It waits for nodes, and restarts none.
         - {name: RIVVEN_NO_RESTART_CHECK, value: "1"}
         {{- end }}
       resources: {requests: {cpu: 100m, memory: 128Mi}, limits: {memory: 512Mi}}

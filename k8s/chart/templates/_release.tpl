@@ -88,15 +88,11 @@ Decides what the values leave open, from what exists in Kubernetes, and puts the
 {{- end }}
 
 {{/*
-Sets `bindHost`. An empty host binds IPv4 and IPv6, but an image before 0.6.0 cannot start with it. Users build and tag the image
-themselves, so a digest, or a tag such as `stable` or `2.1`, may be such an image. A running release stays with IPv4, because a pod
-that restarts during a rollout reads the new ConfigMap with its old image.
+Sets `bindHost`. An empty host binds IPv4 and IPv6. A running release that has only IPv4 stays so, because an upgrade must not open
+further addresses unasked.
 */}}
 {{- define "rivven.bindHost" }}
-{{- $image := .Values.image }}
-{{- $tag := include "rivven.text" $image.tag | default .Chart.AppVersion }}
-{{- $ipv6 := or (eq $tag .Chart.AppVersion) (regexMatch `^v?0\.([6-9]|[1-9]\d)\.\d+($|[-_])` $tag) }}
-{{- if $image.digest }}{{ $ipv6 = false }}{{ end }}
+{{- $ipv6 := true }}
 {{- if .r.running }}
   {{- $files := (lookup "v1" "ConfigMap" .Release.Namespace .r.config).data }}
   {{- if not (contains "bind: :" (toJson $files)) }}{{ $ipv6 = false }}{{ end }}

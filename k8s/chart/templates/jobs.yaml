@@ -6,8 +6,8 @@
 {{- if and (not $r.diagnostic) (not $r.wasDiagnostic) $r.secrets.admin (ternary $asked $serves (kindIs "bool" $asked)) }}
 ---
 # A running broker may hold the last copy of a key, so no pod is replaced while a restart may lose something. Only that answer,
-# exit code 17, stops the upgrade: it must still be able to repair brokers that are down, and an older image lacks the command.
-# The option --losses-only is given as a variable, which an older image ignores.
+# exit code 17, stops the upgrade: it must still be able to repair brokers that are down.
+# The option --losses-only is given as a variable.
 apiVersion: batch/v1
 kind: Job
 metadata:
@@ -48,11 +48,9 @@ spec:
     {{- $next := printf "%s-%d.yaml" $r.name $r.replicas }}
     {{- $file := print "/etc/rivven-nodes/" $next }}
     {{- $volume := dict "name" "nodes" "configMap" (dict "name" $r.config "optional" true "items" (list (dict "key" $next "path" $next))) }}
-    {{- /* The image may be older than the chart. If it lacks --if-exists, the shell looks for the file. */}}
-    {{- $script := printf "case `rivven cluster shrink --help` in *--if-exists*) exec rivven \"$@\";; esac; [ ! -e %s ] || exec rivven %s" $file (join " " $args) }}
     {{- $steps := dict "containers" (concat $args (list "--if-exists" $file)) }}
     {{- $mounts := list (dict "path" (dir $file) "volume" $volume) }}
-    {{- include "rivven.jobPod" (dict "root" . "command" (list "sh" "-c" $script "sh") "steps" $steps "mounts" $mounts) | trim | nindent 4 }}
+    {{- include "rivven.jobPod" (dict "root" . "steps" $steps "mounts" $mounts) | trim | nindent 4 }}
 {{- end }}
 {{- /* After diagnosticMode, no broker runs until the pods are deleted, and Helm would wait for this job before that. */}}
 {{- if and (not $r.diagnostic) (not $r.wasDiagnostic) (include "rivven.isSet" $apply.resources) }}

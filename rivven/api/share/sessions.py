@@ -8,6 +8,7 @@ from collections.abc import Callable, Collection
 from uuid import UUID
 from weakref import WeakValueDictionary
 
+from rivven.api.share.masked_waits import MaskedWait
 from rivven.cluster.partition import Partition
 from rivven.core.fair_share import tenant_of_holder
 from rivven.errors import ErrorCode, RivvenError
@@ -38,6 +39,9 @@ DUE_SECONDS = 0.05
 
 Records that become due within this time are acquired by one command.
 """
+
+MASKED_WAIT_SECONDS = 30.0
+"""How long a refusal of masked jobs is reported. A member that still waits is refused at each fetch."""
 
 Key = tuple[object, str, str]
 """What identifies a share session: its principal, its group and its member."""
@@ -94,6 +98,7 @@ class ShareSession:
         "connection_id",
         "epoch",
         "line",
+        "masked",
         "news",
         "partitions",
         "pending",
@@ -114,6 +119,8 @@ class ShareSession:
         """The partitions that may have records or an error. One that has delivered goes to the end."""
         self.served: set[PartitionById] = set()
         """The partitions in which the member may hold locks, even if it no longer fetches from them."""
+        self.masked: dict[UUID, tuple[MaskedWait, float]] = {}
+        """The topics whose last read was refused because of a mask, each with the time of that refusal."""
         self.news = asyncio.Event()
         self.poll_at = 0.0
         line.sessions[self] = None
@@ -132,6 +139,7 @@ class ShareSession:
             self.topics[topic_partition[0]] -= 1
             if not self.topics[topic_partition[0]]:
                 del self.topics[topic_partition[0]]
+                self.masked.pop(topic_partition[0], None)
 
     def close(self) -> None:
         self.epoch = CLOSE
@@ -240,6 +248,12 @@ class ShareSessions:
                 "the limit on share sessions or their partitions is reached",
                 ErrorCode.SHARE_SESSION_LIMIT_REACHED,
             )
+
+    def list_masked_waits(self, group_id: str | None) -> list[MaskedWait]:
+        """Returns where the members of one group, or of all, have lately been refused masked jobs."""
+        since = asyncio.get_running_loop().time() - MASKED_WAIT_SECONDS
+        refusals = (each for session in self._sessions.values() for each in session.masked.values())
+        return sorted({wait for wait, at in refusals if at > since and group_id in (None, wait.group_id)})
 
     def _usage_over_limit(self) -> Counter[object]:
         """Returns each user's usage of the limit that is exceeded, or nothing if none is exceeded."""

@@ -30,7 +30,7 @@ from rivven.core.health_check import HealthCheck
 from rivven.core.tasks import Tasks
 from rivven.protocol.namespaces import tenant_of
 from rivven_shared.findings import Finding, gravest_first, joined
-from rivven_shared.registry_findings import NODE_NOT_CHECKED, NODE_TOO_OLD
+from rivven_shared.registry_findings import NODE_NOT_CHECKED
 
 REGULAR_SECONDS = 8.0
 """How long a regular check may take."""
@@ -38,12 +38,7 @@ REGULAR_SECONDS = 8.0
 _ABSENT_NODES = "absent nodes"
 """The name under which the nodes that gave no findings are counted."""
 
-_ABSENCES = {
-    "down": (NODE_NOT_CHECKED, "the node is down, so its own checks did not run"),
-    "timed_out": (NODE_NOT_CHECKED, "the node does not answer, so its own checks did not run"),
-    "failed": (NODE_NOT_CHECKED, "the node cannot be asked, so its own checks did not run"),
-    "too_old": (NODE_TOO_OLD, "the node's version lacks the checks that run on each node"),
-}
+_ABSENCES = {"down": "the node is down", "timed_out": "the node does not answer"}
 
 
 class HealthRegistry:
@@ -126,11 +121,9 @@ class HealthRegistry:
         began = self._clock.monotonic()
         replies = await self._services.questions.ask_all(question)
         found = list(chain(*replies.answers.values()))
-        counts = {NODE_NOT_CHECKED: 0, NODE_TOO_OLD: 0}
         for node_id, absence in replies.missing.items():
-            code, text = _ABSENCES[absence.cause]
-            found.append(code.finding(text, nodes=[node_id]))
-            counts[code] += 1
+            why = _ABSENCES.get(absence.cause, "the node cannot be asked")
+            found.append(NODE_NOT_CHECKED.finding(f"{why}, so its own checks did not run", nodes=[node_id]))
         if self._counts_for_cluster() and speaks_for_operator(self._parts, question.reader):
-            self.counts.keep(_ABSENT_NODES, began, counts)
+            self.counts.keep(_ABSENT_NODES, began, {NODE_NOT_CHECKED: len(replies.missing)})
         return joined(found)

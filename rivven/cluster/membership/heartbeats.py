@@ -72,11 +72,10 @@ class NodeHeartbeat(Struct, frozen=True):
     """Asks the controller to fence the sender, which is shutting down and could not submit `FenceNode`."""
     disk_full: bool = False
     sync_delay: SyncDelay | None = None
-    """The delay of disk syncs on the sender. None from a node of an older version."""
+    """The delay of disk syncs on the sender."""
     clock: ClockState = ClockState()
     shards_settled: int | None = None
-    """How many partitions of the coordinators' topics the sender has finished loading; None from an older
-    node.
+    """How many partitions of the coordinators' topics the sender has finished loading.
 
     The sender does not count the partitions still to load instead, because it may not know of them yet.
     """

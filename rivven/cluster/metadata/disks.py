@@ -28,7 +28,7 @@ class DiskReport(Struct, frozen=True):
 
 
 class Disks(NamedTuple):
-    """The disk reports of the live nodes. A node too old to report is in neither `reports` nor `silent`."""
+    """The disk reports of the live nodes."""
 
     reports: Mapping[int, DiskReport] = {}
     silent: frozenset[int] = frozenset()

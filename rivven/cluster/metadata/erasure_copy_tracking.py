@@ -5,8 +5,8 @@ with a consent, a bridge that fills a mirror here, or a namespace that imports a
 get one note for each, and never lose one.
 
 The present copiers are noted when the order is placed, just before any copier is changed or removed, and when
-the order completes. So one that existed only during a part of the wait is noted too. A controller of 0.5.0
-notes none, which is why the node that takes the request notes the first ones.
+the order completes. So one that existed only during a part of the wait is noted too. The node that takes the
+request notes the first ones.
 
 A note rewrites the whole order, and the rewrites before a change share that change's commit, whose size is
 limited. So an order that is placed while very many records wait is *unwatched*: it gets notes only when it is

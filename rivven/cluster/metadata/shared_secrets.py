@@ -30,7 +30,7 @@ class SharedSecret(Struct, frozen=True, omit_defaults=True):
     digest: str
     sealed: dict[str, bytes]
     rotated_ms: int = 0
-    """When it replaced another value, or 0. The controller sets it. 0.7.0 ignores it."""
+    """When it replaced another value, or 0. The controller sets it."""
 
 
 class ShareSecret(Command[None], frozen=True):

@@ -68,6 +68,7 @@ class FollowerContext:
     `review` makes a replica a leader or follower again, once its log is no longer being truncated or reset.
     """
 
+    node_id: int
     replicas: Replicas
     links: PeerCalls
     clock: Clock
@@ -381,13 +382,13 @@ class Fetcher:
                     await replica.log.wait_to_open()
                 if self._is_current(followed) and part.diverged is not None:
                     await follower_truncation.truncate(
-                        context.replicas, replica, part.diverged, context.metrics
+                        context.replicas, replica, part.diverged, context.node_id, context.metrics
                     )
                     followed.newest_shared = part.diverged.epoch
                 elif self._is_current(followed) and part.restart is not None:
                     followed.newest_shared = followed.epoch
                     await follower_truncation.restart(
-                        context.replicas, replica, part.restart, context.metrics
+                        context.replicas, replica, part.restart, context.node_id, context.metrics
                     )
         except RivvenError as error:
             replica.busy = False

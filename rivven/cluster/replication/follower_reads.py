@@ -331,7 +331,7 @@ class FollowerCursor:
 
     def _verify_batches(self, buffers: list[Buffer]) -> None:
         """Verifies batches that a follower reported as corrupt, and takes the log offline if they are.
-        Unencrypted batches are not verified on read, so a follower may see the corruption first."""
+        A read checks no unencrypted batch's base offset, so a follower may see that corruption first."""
         log, batches, end = self.replica.log, b"".join(buffers), self.position.end
         try:
             for at, header in iterate_batches(batches):

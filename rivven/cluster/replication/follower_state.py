@@ -47,6 +47,15 @@ def may_lose_committed(log: LogView, high_watermark: int, row: PartitionRow) -> 
     return row.unclean_epoch > log.epoch_for_offset(high_watermark - 1)
 
 
+def may_restart(log: LogView, offset: int, row: PartitionRow, node_id: int) -> bool:
+    """Whether a follower may replace its log by an empty one that begins at `offset`.
+
+    A member of the ISR that would give up records may not: if the leader died before the new copy is
+    complete, that part of a log would be elected. It must leave the ISR first, as a damaged replica does.
+    """
+    return node_id not in row.synced or log.log_end_offset <= offset
+
+
 def failure_is_forgotten(row: PartitionRow, node_id: int) -> bool:
     """Whether the metadata no longer lists a damaged replica as failed, so that it must be reported again.
     That happens if the replica was reassigned away and back unnoticed.

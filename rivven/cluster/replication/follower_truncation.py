@@ -16,7 +16,9 @@ from rivven.telemetry import Metrics
 _log = logging.getLogger("rivven.replication")
 
 
-async def truncate(replicas: Replicas, replica: Replica, diverged: Diverged, metrics: Metrics) -> None:
+async def truncate(
+    replicas: Replicas, replica: Replica, diverged: Diverged, node_id: int, metrics: Metrics
+) -> None:
     """Truncates the log to the point at which it diverges from the leader's. Raises RivvenError."""
     log, row, committed = replica.log, replica.row, replica.high_watermark
     assert row is not None
@@ -34,13 +36,26 @@ async def truncate(replicas: Replicas, replica: Replica, diverged: Diverged, met
         metrics.unclean_lost_records.value += committed - offset
         if offset >= log.log_start_offset and not log.config.compacted:
             offset = await log.replica_writer.end_before(offset)
-        if offset < log.log_start_offset or log.config.compacted or offset < _compacted_end(log):
-            # Compaction may have removed older values in favour of the records that are lost.
+    # Compaction may have removed older values in favour of the records that are lost. This replica's high
+    # watermark does not rule that out: it lags, and a crash sets it back.
+    if follower_state.may_lose_committed(log, offset + 1, row) and (
+        offset < log.log_start_offset or log.config.compacted or offset < _compacted_end(log)
+    ):
+        if follower_state.may_restart(log, 0, row, node_id):
+            _log.warning("%s is copied anew: an unclean election has lost its offset %d", replica, offset)
             await replicas.renew(replica, 0, LeaderEpochs())
             metrics.replica_renewals.value += 1
-            return
+        else:
+            _leave_isr(log, f"an unclean election has lost its records from offset {offset}")
+        return
+    if offset < committed:
         replica.high_watermark = offset
     await log.replica_writer.truncate_to(offset)
+
+
+def _leave_isr(log: PartitionLog, reason: str) -> None:
+    """`damaged_replicas` takes an offline replica out of the ISR, and only then replaces its log."""
+    log.take_offline(f"{reason}. It leaves the ISR, and is copied anew")
 
 
 def _compacted_end(log: PartitionLog) -> int:
@@ -51,9 +66,17 @@ def _compacted_end(log: PartitionLog) -> int:
         raise log.context.refused(error, "the broker's disk refused the read") from error
 
 
-async def restart(replicas: Replicas, replica: Replica, order: Restart, metrics: Metrics) -> None:
+async def restart(
+    replicas: Replicas, replica: Replica, order: Restart, node_id: int, metrics: Metrics
+) -> None:
     """Resets the log to empty, at the leader's log start or after its tiered records. Raises RivvenError."""
-    log, prepare = replica.log, None
+    log, row, prepare = replica.log, replica.row, None
+    assert row is not None
+    if not follower_state.may_restart(log, order.offset, row, node_id):
+        _leave_isr(
+            log, f"it ends at offset {log.log_end_offset}, and the leader has dropped later tombstones"
+        )
+        return
     if (skipped := order.skipped) is not None:
         from rivven.cluster.tiering.replica_bootstrap import snapshot_saver
         from rivven.log.remote_start import RemoteStart

@@ -30,7 +30,7 @@ class EndAsked(Struct, frozen=True, array_like=True, gc=False):
     index: int
     leader_epoch: int
     epochs: int = 0
-    """How many entries of `LogEnd.epochs` are wanted. Nodes of 0.6.0 send none."""
+    """How many entries of `LogEnd.epochs` are wanted."""
 
 
 class LogEnds:

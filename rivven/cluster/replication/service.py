@@ -121,6 +121,7 @@ class Replication:
         self.unclean_elections = UncleanElections(metadata, membership, self._log_ends, clock)
         self._automatic_elections = AutomaticElections(self.unclean_elections, metadata, membership, clock)
         self._context = FollowerContext(
+            membership.node_id,
             replicas,
             links,
             clock,

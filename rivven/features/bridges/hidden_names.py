@@ -31,7 +31,7 @@ from rivven.features.bridges.source_metadata import Survey
 from rivven.types import PatternType, ResourceType
 
 _NO_ANSWER: Final = "the source did not answer"
-_OLD_RIVVEN: Final = "the source tells that only from Rivven 0.8.0"
+_OLD_RIVVEN: Final = "the source's version does not tell that"
 _NO_ACLS: Final = "the login needs Describe on the source's cluster, to read the ACLs"
 _OVERLAPS: Final = "the source hides something that it may select"
 

@@ -24,7 +24,7 @@ from msgspec import msgpack
 
 from rivven.cluster.metadata.commands import AlterBrokerConfigs, AlterTopicConfigs
 from rivven.cluster.metadata.config_changes import altered_broker_configs, altered_topic_configs
-from rivven.cluster.metadata.data_rules import DataRules, TopicCover
+from rivven.cluster.metadata.data_rules import DataRules, TopicCover, masks_on_read
 from rivven.cluster.metadata.effective_broker_configs import EffectiveBrokerConfigs
 from rivven.cluster.metadata.image import MetadataImage
 from rivven.cluster.metadata.interfaces import Image
@@ -441,7 +441,7 @@ def describe_plain_bucket(topic: str) -> str:
 
 
 def _masks_on_read(rules: Sequence[DataRule]) -> list[str]:
-    return [rule.name for rule in rules if isinstance(rule.config, MaskField) and rule.config.when == "read"]
+    return [rule.name for rule in rules if masks_on_read(rule)]
 
 
 def _list_ids(ids: Collection[int]) -> str:

@@ -36,7 +36,5 @@ async def count_partition_jobs(
         if partition not in begun:
             answers.append(None)
             continue
-        counts = count_jobs(group, partition, terms, problems.get(partition, ""), log_start)
-        # A node of 0.5.0 sends no log starts, and would refuse an answer with the last field, `lost`.
-        answers.append(counts[:-1] if asked.log_starts is None else counts)
+        answers.append(count_jobs(group, partition, terms, problems.get(partition, ""), log_start))
     return answers

@@ -6,7 +6,8 @@ explains pieces and the manifest. The steps are:
 1. For a compacted topic, upload all pieces again from the compacted local log.
 2. Download each piece that may have a listed record, and replace it by a copy without those.
 3. List the objects that the manifest no longer names, and wait `settle_seconds`.
-4. Delete them, and list the bucket again. If another old object has appeared, go back to step 3.
+4. Delete them, and list the bucket again. If another old object has appeared, go back to step 3. A listing
+   that ends early may hide one, so this step is repeated until a listing is whole.
 
 Nothing is stored. After a crash or an election the new leader begins again, and step 3 finds the old objects
 in the bucket's listing.
@@ -26,6 +27,10 @@ from rivven.remote.manifest import Piece
 from rivven.remote.remote_log import RemoteLog, Resealed
 
 _NAME_DIGITS = 20
+_SHORT_LISTING = (
+    "the store ends its listing of the partition early, and may hide old objects that the erasure must"
+    " delete; see docs/reference/bucket.md"
+)
 
 
 class Replaced(NamedTuple):
@@ -75,6 +80,7 @@ class ObjectErasure:
         """
         self._replaced: Replaced | None = None
         self._done = False
+        self._list_again_at = 0.0
         self.done_bytes = 0
 
     async def left_bytes(self) -> int:
@@ -176,13 +182,22 @@ class ObjectErasure:
                 "the erasure waits to delete the bucket's old objects until their readers have had time to"
                 " finish"
             )
+        if self._clock.monotonic() < self._list_again_at:
+            raise NotYet(_SHORT_LISTING)
         await self.remote.store.delete(sorted(replaced.old))
         listed, found = await self.remote.sweep()
         if left := self._pieces_in_search(found - listed - replaced.listed):
             self._replaced = Replaced(left, listed, self._clock.monotonic() + self._settle_seconds)
             raise NotYet("the bucket still lists an old object that the erasure must delete")
+        self._check_listing()
         self.remote.reader.forget(0, self._end)  # A download of an old piece may have ended meanwhile.
         self._done = True
+
+    def _check_listing(self) -> None:
+        """Raises NotYet after a short listing. The next must wait, because it costs a request per piece."""
+        if self.remote.listing_was_short:
+            self._list_again_at = self._clock.monotonic() + self._settle_seconds
+            raise NotYet(_SHORT_LISTING)
 
     def _pieces_in_search(self, keys: set[str]) -> set[str]:
         """Returns those of these bucket objects that may hold offsets which the erasure has searched.

@@ -76,9 +76,9 @@ def certificate_fields(order: ErasureOrder, status: ErasureStatus, cluster_id: s
     if order.undecodable:
         limits.append(f"{order.undecodable} records that the search could not decode, unless they are listed")
     caveats = OrderCaveats.from_sentences(order.copies)
-    if not caveats.places:  # A client of 0.5.0 sends neither places nor doubts.
+    if not caveats.places:  # A request may leave them out.
         limits.append("any doubts of the search: the order does not say what was searched")
-    # These are repeated among the limits, because `erase verify` of 0.5.0 prints nothing else.
+    # These are repeated among the limits, so that this one list has all that is not covered.
     limits += [f"by the requester's word: {each}" for each in caveats.copies]
     limits += OrderCaveats(doubts=caveats.doubts, search_again=caveats.search_again).sentences()
     return {

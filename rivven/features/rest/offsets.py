@@ -25,6 +25,7 @@ from rivven.features.rest.errors import (
     error_answer,
     refusal,
 )
+from rivven.features.rest.schema_ids import with_remedy
 from rivven.http.admin.problem_details import Problem, from_error
 from rivven.http.relay import leaders
 from rivven.http.relay.debts import InDebt
@@ -79,7 +80,7 @@ def _problem(outcome: Produced, positions: Sequence[int]) -> Problem:
         return refusal(DENIED if reason == TopicIsMirror().message else TOO_MANY, reason)
     if outcome.record_errors:
         index, reason = outcome.record_errors[0]
-        reason = f"records[{positions[index]}]: {reason}"
+        reason = f"records[{positions[index]}]: {with_remedy(reason)}"
     return refusal(code_of(from_error(error)), reason, error.headers if isinstance(error, InDebt) else ())
 
 

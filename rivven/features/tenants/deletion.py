@@ -80,6 +80,10 @@ class RealmDeleter:
         if not s.metadata.broker_values["delete.topic.enable"] and number not in self._deletions.by_number:
             raise KeyOperationRefused("delete.topic.enable is false on this broker")
         command = BeginEnding(realm, number, principal, os.urandom(16).hex() if erase else "")
+        if erase and number not in self._deletions.by_number:
+            key_name = s.metadata.image.realms.tenant(realm, number).key
+            if key_name and s.keys is not None:
+                await s.keys.check_tenant_erasure(key_name)
         if dry_run:
             await s.metadata.dry_run(command, s.clock.now_ms())
             return None

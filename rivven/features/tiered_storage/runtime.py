@@ -54,6 +54,7 @@ def start_remote(
     node_id, membership = s.config.node.id, s.membership
     tiering = Tiering(s.replicas, store, node_id, partial(register_folder, s.metadata), s.tasks)
     tiering.awaits_check = s.replicas.backs_up
+    tiering.is_mirror = lambda topic_id: topic_id in s.metadata.image.mirrors
     _start_reencryption(s, store, tiering, set_up_keys(s, tiering))
 
     def may_delete_folders() -> bool:

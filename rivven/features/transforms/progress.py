@@ -1,4 +1,4 @@
-"""Compares the offsets of transforms with their inputs: their lag, and what they have lost."""
+"""Reads the groups of transforms: their lag, what they have lost, and who runs them."""
 
 from __future__ import annotations
 
@@ -7,23 +7,25 @@ from typing import NamedTuple
 
 from rivven.cluster.metadata.image import MetadataImage
 from rivven.cluster.metadata.topic_state import Topic
-from rivven.cluster.metadata.transforms import Transform, group_of
+from rivven.cluster.metadata.transforms import MEMBERLESS_S, Transform, group_of
 from rivven.core.time_slices import iterate_with_pauses
 from rivven.http.admin.routes import AdminRequest
 from rivven.http.relay.in_process_client import stored_topic
 from rivven.http.views.consumers import Consumers, Offsets
+from rivven.protocol import messages as m
 from rivven.types import Operation, ResourceType
 from rivven_shared.lag import lag_of
 from rivven_shared.transform_positions import has_lost_offsets
 
 
 class Progress(NamedTuple):
-    """What the offsets of a transform show. The defaults stand for offsets that are unknown."""
+    """What the group of a transform shows. The defaults stand for what is unknown."""
 
     lag: int | None = None
     deleted_ahead: int = 0
     """The offsets that are deleted unread, and that no runner has reported yet."""
     offsets_lost: bool = False
+    without_runner: bool = False
 
 
 async def measure_progress(
@@ -51,11 +53,25 @@ async def measure_progress(
     inputs = {transform.current.deployment.input: topic.partitions for transform, topic, _ in placed}
     partitions = [(name, index) for name, count in inputs.items() for index in range(count)]
     starts, ends = await consumers.bounds(call, partitions)
-    found: dict[str, Progress] = {}
+    deserted = await _without_runner(call, consumers, transforms)
+    found = {name: Progress(without_runner=True) for name in deserted}
     async for transform, topic, positions in iterate_with_pauses(placed, 1):
         lag, deleted = _compare(transform, topic, positions, starts, ends)
-        found[transform.name] = Progress(lag, deleted, transform.name in lost)
+        found[transform.name] = Progress(lag, deleted, transform.name in lost, transform.name in deserted)
     return found
+
+
+async def _without_runner(
+    call: AdminRequest, consumers: Consumers, transforms: Sequence[Transform]
+) -> set[str]:
+    """Returns the names of the transforms that were started a while ago, and whose groups have no member."""
+    names = {
+        group_of(each.name): each.name
+        for each in transforms
+        if each.state == "running" and call.now_ms - each.changed_ms > 1000 * MEMBERLESS_S
+    }
+    groups = {name: m.ListGroupsResponse.ListedGroup(group_id=name, group_type="classic") for name in names}
+    return {names[group] for group, members in (await consumers.members(call, groups)).items() if not members}
 
 
 def _may_describe(call: AdminRequest, topic: Topic) -> bool:

@@ -28,7 +28,7 @@ from rivven.groups.subscription import interned
 from rivven.machine.state_machine import JournalRecord
 from rivven.protocol.codec import parse_data, write_data
 from rivven.protocol.messages import consumer_records as r
-from rivven.protocol.primitives import uvarint
+from rivven_shared.varints import uvarint
 
 _Member = r.ConsumerGroupMemberMetadataValue
 _Target = r.ConsumerGroupTargetAssignmentMemberValue

@@ -163,5 +163,5 @@ class Acknowledge(Command[list[ErrorCode]], frozen=True, tag=3):
     closing: bool = False
     unsent: bool = False
     """Whether the leader releases records that it has held back from the member, so that their delivery does
-    not count. A coordinator of 0.5.0 ignores the field, and counts it.
+    not count.
     """

@@ -57,7 +57,6 @@ from rivven.groups.share.group import (
     Causes,
     Describe,
     ShareGroup,
-    has_jobs,
     partition_states_per_batch,
     setting,
     terms_of,
@@ -193,16 +192,16 @@ class ShareGroups:
         group = self._groups.get(group_id) or ShareGroup(group_id)
         changes: _Changes = {}
         reported_causes: Causes = {}
+        terms = terms_of(self._image(), group_id, "", steady_ms)
         try:
             if name_taken:
                 raise wrong_group_type(group_id, "share")
             if isinstance(command, ApplyWorkerAcks):
-                terms = terms_of(self._image(), group_id, "", steady_ms)
                 reply: Any = _apply_worker_acks(group, command, changes, reported_causes, terms, now.date_ms)
             else:
-                reply = self._reply(group, command, changes, now)
-            if changes and not isinstance(command, SetWindows | CopyProgress):
-                self._keep_expired_locks(group, changes, steady_ms)
+                reply = self._reply(group, command, changes, terms, now)
+            if terms.jobs and not isinstance(command, SetWindows | CopyProgress):
+                _keep_expired_locks(group, changes, terms)
             if changes and not request.writable:
                 raise RivvenError(
                     "the coordinator cannot write: its disk is full, or too few replicas are in sync",
@@ -210,7 +209,7 @@ class ShareGroups:
                 )
         except RivvenError as error:
             return Outcome(replies=((ticket, MemberRefused(error.message, error.code)),))
-        kept = tuple(self._failure_causes(group, changes, reported_causes, request.principal, steady_ms))
+        kept = tuple(self._failure_causes(group, changes, reported_causes, request.principal, terms))
         timed = tuple(
             LocksTimed(group_id, partition, window)
             for partition, window in _changed_windows(changes)
@@ -229,36 +228,24 @@ class ShareGroups:
             return Outcome(events, (seen,), ((ticket, reply),), seen.deadline)
         return Outcome(events, timed + kept, ((ticket, reply),))
 
-    def _keep_expired_locks(self, group: ShareGroup, changes: _Changes, steady_ms: int) -> None:
-        """Leaves the expired locks of available jobs in the changed windows, for a late finish."""
-        if not has_jobs(self._image(), group.group_id):
-            return
-        terms = terms_of(self._image(), group.group_id, "", steady_ms)
-        for partition, after in _changed_windows(changes):
-            if (before := group.window(partition, terms)) is None:
-                continue
-            changes[partition] = delivery.keep_expired_locks(before, after, terms)
-            if changes[partition] == before:
-                del changes[partition]
-
     def _failure_causes(
-        self, group: ShareGroup, changes: _Changes, reported_causes: Causes, principal: str, steady_ms: int
+        self, group: ShareGroup, changes: _Changes, reported_causes: Causes, principal: str, terms: Terms
     ) -> Iterator[CausesKept]:
         """Yields the reasons why jobs have failed, to be kept until those jobs are written to the dead-letter
         topic.
 
         New reasons take at most half of the principal's free memory, so that deliveries still have room.
         """
-        if not changes or not (group.causes or has_jobs(self._image(), group.group_id)):
-            return
-        terms = terms_of(self._image(), group.group_id, "", steady_ms)
-        if not (terms.dead_letters or group.causes):
+        if not (group.causes or (terms.jobs and terms.dead_letters)):
             return
         room = None  # It is looked up only if there is a cause to keep.
         for partition, window in _changed_windows(changes):
-            ended = worker_acks.expired_offsets(group.window(partition, terms) or window, window, steady_ms)
-            new = dict.fromkeys(ended, worker_acks.EXPIRED) | reported_causes.get(partition, {})
             old = group.causes.get(partition, {})
+            if not old and not any(map(delivery.is_archiving, window.runs)):
+                continue
+            before = group.window(partition, terms) or window
+            ended = worker_acks.expired_offsets(before, window, terms.steady_ms)
+            new = dict.fromkeys(ended, worker_acks.EXPIRED) | reported_causes.get(partition, {})
             kept = worker_acks.pending_failure_causes(window, old)
             for offset, cause in worker_acks.pending_failure_causes(window, new).items():
                 room = self._room(group.group_id, principal, "") // 2 if room is None else room
@@ -282,7 +269,7 @@ class ShareGroups:
         interval_ms = setting(self._image(), group_id, "share.assignment.interval.ms")
         return last_ms is not None and steady_ms - last_ms < interval_ms
 
-    def _reply(self, group: ShareGroup, command: Any, changes: _Changes, now: Moment) -> Any:
+    def _reply(self, group: ShareGroup, command: Any, changes: _Changes, terms: Terms, now: Moment) -> Any:
         """Returns the reply to a command, and adds what the command changes to `changes`."""
         steady_ms = now.steady_ms
         match command:
@@ -313,7 +300,6 @@ class ShareGroups:
             case CopyProgress():
                 return self._copy_progress(group, command, changes)
             case FindArchiving(partition):
-                terms = terms_of(self._image(), group.group_id, "", steady_ms)
                 found = group.dead_letter_backlog(self._image(), partition, terms)
                 # The end of a lock is stored before its letter, or the next coordinator would revive it.
                 if found.runs and (window := group.current(partition, terms)) != group.window(
@@ -325,10 +311,10 @@ class ShareGroups:
                 return group.causes.get(partition, {})
             case FinishArchiving(partition, leader_epoch, spans):
                 if partition in group.windows:
-                    window = group.current(partition, terms_of(self._image(), group.group_id, "", steady_ms))
+                    window = group.current(partition, terms)
                     changes[partition] = delivery.archive(window, leader_epoch, spans)
                 return None
-        terms = terms_of(self._image(), group.group_id, command.member_id, steady_ms)
+        terms = terms._replace(member_id=command.member_id)
         if isinstance(command, Acknowledge):  # A member that has just left may still finish its records.
             return _acknowledge(group, command, changes, terms)
         member = _require_member(group, command.member_id)
@@ -483,6 +469,16 @@ def _put_or_delete(table: dict[Any, Any], key: object, value: object) -> None:
 
 def _changed_windows(changes: dict[Any, Any]) -> list[tuple[PartitionById, Window]]:
     return [(partition, value) for partition, value in changes.items() if isinstance(value, Window)]
+
+
+def _keep_expired_locks(group: ShareGroup, changes: _Changes, terms: Terms) -> None:
+    """Leaves the expired locks of available jobs in the changed windows, for a late finish."""
+    for partition, after in _changed_windows(changes):
+        if (before := group.window(partition, terms)) is None:
+            continue
+        changes[partition] = delivery.keep_expired_locks(before, after, terms)
+        if changes[partition] == before:
+            del changes[partition]
 
 
 def _store_pages(changes: _Changes, partition: PartitionById, pages: PageChanges) -> None:

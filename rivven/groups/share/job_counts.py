@@ -31,8 +31,7 @@ class PartitionJobs(NamedTuple):
     problem: str
     """Why the partition's dead letters cannot be written yet."""
     lost: int = 0
-    """The jobs below `end` that wait for a delivery, but whose records the log no longer has. Nodes of 0.5.0
-    neither send nor accept this field."""
+    """The jobs below `end` that wait for a delivery, but whose records the log no longer has."""
 
 
 def count_jobs(

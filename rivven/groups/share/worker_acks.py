@@ -37,7 +37,7 @@ CAUSE_CHARACTERS_MAX = 1_000
 cuts it."""
 
 INSURE = "insure"
-"""The `text` of a renewal that insures its lock. It is no field of its own, which 0.5.0 would refuse."""
+"""The `text` of a renewal that insures its lock."""
 
 STOPPED = "WorkerStopped"
 """The `error` of a release for which the job is not to blame."""

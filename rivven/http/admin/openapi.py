@@ -89,7 +89,7 @@ def _operation_id(row: AnyRoute) -> str:
 def _add_unheard_field(schemas: dict[str, Any], routes: Sequence[AnyRoute]) -> None:
     """Adds the field to the responses of revocations, and to the models that share a described base with one.
 
-    Clients that were generated from 0.6.0's document know it on all of these.
+    The published document has it on all of these, so generated clients know it there.
     """
 
     def lineage(route: AnyRoute) -> set[str]:

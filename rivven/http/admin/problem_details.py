@@ -4,7 +4,7 @@ A problem says what the caller may know. Why authentication failed, which rule d
 broke is for the log, never for the answer.
 
 Programs decide by a problem's `code`, so its `detail` may be reworded. The exceptions are the texts that
-clients of 0.5.0 and earlier match, which `tests/architecture/test_released_texts.py` lists.
+`tests/architecture/test_released_texts.py` lists.
 """
 
 from __future__ import annotations

@@ -8,8 +8,12 @@ from urllib.parse import parse_qs
 
 from pydantic import BaseModel, ValidationError
 
+from rivven.http.admin.first_errors import raise_first_errors
 from rivven.http.admin.problem_details import Problem, from_validation, wrong_field
 from rivven.http.admin.routes import AnyRoute
+
+SHORT_BYTES = 4_096
+"""A query or body up to this size is searched for all its errors, which takes a few milliseconds at worst."""
 
 
 def validate_request(row: AnyRoute, query: bytes, body: bytes) -> dict[str, BaseModel]:
@@ -17,14 +21,16 @@ def validate_request(row: AnyRoute, query: bytes, body: bytes) -> dict[str, Base
 
     Raises a problem with the wrong fields.
     """
-    given: list[tuple[str, type[BaseModel], Any]] = []
+    given: list[tuple[str, type[BaseModel], Any, int]] = []
     if row.query is not None:
-        given.append(("query", row.query, _query_values(row.query, query)))
+        given.append(("query", row.query, _query_values(row.query, query), len(query)))
     if row.request is not None and body:
-        given.append(("body", row.request, _parse_json_body(body)))
+        given.append(("body", row.request, _parse_json_body(body), len(body)))
     models, errors = {}, list[Any]()
-    for part, model, value in given:
+    for part, model, value, size in given:
         try:
+            if size > SHORT_BYTES:
+                raise_first_errors(model, value)
             models[part] = model.model_validate(value, from_attributes=True)
         except ValidationError as error:
             errors += [{**wrong, "loc": (part, *wrong["loc"])} for wrong in error.errors(include_url=False)]

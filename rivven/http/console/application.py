@@ -89,10 +89,13 @@ class Console:
     async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
         try:
             self._dispatch.isolation.check()
+            request = Request(scope, receive)
             if scope["path"].startswith(f"{API}/"):
+                if change_id := request.headers.get("x-change-id"):
+                    self._login_of(request).admit_once(change_id)
                 await self._routes({**scope, "path": scope["path"].removeprefix(API)}, receive, send)
                 return
-            response = await self._handle_request(Request(scope, receive))
+            response = await self._handle_request(request)
         except Problem as problem:
             response = problem_response(problem)
         await response(scope, receive, send)

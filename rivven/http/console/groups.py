@@ -5,7 +5,7 @@ A group's name is never part of a path, because a browser would not send the nam
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping
+from collections.abc import Collection, Iterable, Mapping
 from dataclasses import asdict
 from typing import Any, Literal
 
@@ -284,12 +284,13 @@ def _sum_topics(lags: Mapping[str, LagSum]) -> int | None:
     return total_lag([None if lag.unknown else lag.records for lag in lags.values()])
 
 
-def _summary(group: Any, topics: Iterable[str], lag: int | None) -> dict[str, Any]:
+def _summary(group: Any, topics: Collection[str], lag: int | None) -> dict[str, Any]:
     return {
         "name": group.group_id,
         "state": group.group_state,
         "type": group.group_type.title(),
         "topics": sorted(topics)[:TOPICS_MAX],
+        "topic_count": len(topics),
         "lag": lag,
     }
 

@@ -2,7 +2,7 @@
 
 It reads the oldest and the newest records of some partitions. The oldest show whether partitions were added
 since. The fetches are made in the caller's name, so the choice tells no more than the caller may read.
-`rivven.records.key_placement` decides.
+`rivven_shared.key_placement` decides.
 """
 
 from __future__ import annotations
@@ -10,22 +10,25 @@ from __future__ import annotations
 import asyncio
 
 from rivven.api.offsets import EARLIEST, LATEST
+from rivven.cluster.metadata.data_rules import masks_on_read
 from rivven.cluster.metadata.topic_state import Topic
 from rivven.errors import RivvenError
 from rivven.http.admin.problem_details import Problem
 from rivven.http.admin.routes import AdminRequest
 from rivven.http.relay.fetch import fetch
 from rivven.http.relay.in_process_client import InProcessClient, partitions_of, stored_topic
-from rivven.records.cache_entries import partition_of
-from rivven.records.key_placement import KeyEvidence, KeySample
 from rivven.types import Operation, ResourceType
 from rivven.workers.pool import WorkerPool
+from rivven_shared.key_placement import (
+    NEWEST_RECORDS,
+    SAMPLE_BYTES,
+    SAMPLED_PARTITIONS,
+    SAMPLING_SECONDS,
+    KeyEvidence,
+    KeySample,
+    partition_of,
+)
 from rivven_shared.names import CACHE_PREFIX
-
-SAMPLED_PARTITIONS = 16
-SAMPLE_BYTES = 256 << 10
-NEWEST_RECORDS = 200
-SAMPLING_SECONDS = 30
 
 
 async def find_key_partition(
@@ -41,9 +44,10 @@ async def find_key_partition(
     if topic.partitions == 1 or topic.name.startswith(CACHE_PREFIX):
         return partition_of(key, topic.partitions)
     evidence = KeyEvidence(key, topic.partitions)
-    await _TopicSampler(kafka, workers, call, topic, evidence).sample_topic()
+    sampler = _TopicSampler(kafka, workers, call, topic, evidence)
+    await sampler.sample_topic()
     if (partition := evidence.choose_partition(is_tombstone=is_tombstone)) is None:
-        raise Problem(409, evidence.describe_doubt())
+        raise Problem(409, evidence.describe_doubt(is_masked=sampler.is_masked))
     return partition
 
 
@@ -59,6 +63,8 @@ class _TopicSampler:
         self._kafka, self._workers, self._call = kafka, workers, call
         self._topic, self._evidence = topic, evidence
         self._stored = stored_topic(call, topic.name)
+        self.is_masked = False
+        """Whether records were read under a mask, which may have withheld some."""
 
     async def sample_topic(self) -> None:
         kafka, call, evidence = self._kafka, self._call, self._evidence
@@ -75,7 +81,13 @@ class _TopicSampler:
         for at in filled[:SAMPLED_PARTITIONS] if may_read else ():
             if now() < deadline:
                 read_whole += await self._sample_partition(at[1], starts[at], ends[at])
-        evidence.is_complete = len(ends) == self._topic.partitions and read_whole == len(filled)
+        masks = filter(masks_on_read, kafka.metadata.image.rules_covering(self._stored))
+        if filled and may_read:
+            self.is_masked = not all(
+                call.access.sees(Operation.UNMASK, ResourceType.RULE, mask.name) for mask in masks
+            )
+        is_read_whole = len(ends) == self._topic.partitions and read_whole == len(filled)
+        evidence.is_complete = is_read_whole and not self.is_masked
 
     async def _sample_partition(self, partition: int, start: int, end: int) -> bool:
         """Adds a partition's oldest and newest records to the evidence. Returns whether those were all."""

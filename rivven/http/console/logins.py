@@ -9,6 +9,7 @@ from __future__ import annotations
 import asyncio
 import hashlib
 import hmac
+from collections import deque
 from dataclasses import dataclass, field, replace
 from functools import partial
 
@@ -34,6 +35,8 @@ under Other limits. Kept in: http.console.logins."""
 LOGINS_PER_PRINCIPAL_MAX = 20
 """Limit (Console): sessions of a person. Refusal: the oldest session ends."""
 
+CHANGES_REMEMBERED = 32
+
 
 @dataclass(slots=True)
 class BrowserLogin:
@@ -49,6 +52,21 @@ class BrowserLogin:
     logout_url: str | None = field(repr=False)
     """The provider's logout URL. It holds the ID token, so it is kept here and not in the browser."""
     timer: asyncio.TimerHandle | None = None
+    changes: deque[int] = field(default_factory=partial(deque, maxlen=CHANGES_REMEMBERED))
+    """The hashes of the ids of its latest changes."""
+
+    def admit_once(self, change_id: str) -> None:
+        """Raises the 503 problem for a change that has arrived before.
+
+        If a connection breaks before the answer, a browser sends the request again without telling the page.
+        """
+        if hash(change_id) in self.changes:
+            raise Problem(
+                503,
+                "the connection broke before the answer. The request may have been carried out, so check that"
+                " before you repeat it",
+            )
+        self.changes.append(hash(change_id))
 
 
 class Logins:

@@ -8,7 +8,7 @@ from functools import partial
 from pydantic import Field
 
 from rivven.api.permissions import Permission, Reach
-from rivven.audit.event_reader import EventFilter, is_notable
+from rivven.audit.event_reader import EventFilter
 from rivven.cluster.node_reports import ListExpiries
 from rivven.cluster.questions import Questions
 from rivven.http.admin.audit.audit_search import PATTERN_LENGTH_MAX, managed_tenant, sees_only_root
@@ -61,8 +61,6 @@ async def _search_audit_trail(
         page = await trails().search(tenant, wanted, query.limit, query.text, before)
         return answer(items=page["items"], next=page["next"])
     found = await questions.ask(query.node, SearchAudit(wanted, query.text, query.limit, query.after))
-    if query.notable:  # A node of an older version ignores this condition.
-        found.items = list(filter(is_notable, found.items))
     return answer(items=found.items, next=found.next)
 
 

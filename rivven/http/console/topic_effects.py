@@ -13,6 +13,7 @@ from rivven.api.name_authorization import Names
 from rivven.api.permissions import Filter, Permission, Reach, Self_
 from rivven.cluster.metadata.topic_settings import CLEANUP_POLICY
 from rivven.cluster.metadata.topic_state import Topic
+from rivven.cluster.metadata.transforms import Transforms, group_of
 from rivven.config.units import to_plain_number
 from rivven.core.time_slices import iterate_with_pauses
 from rivven.errors import InvalidRequest
@@ -28,6 +29,7 @@ from rivven.http.views.job_previews import JobPreviews
 from rivven.http.views.responses import Name, answer
 from rivven.protocol import messages as m
 from rivven.protocol.api import ApiKey
+from rivven.rights import cluster_right_shortcuts
 from rivven.types import Operation, ResourceType
 from rivven_shared.effects.effect import Effect
 from rivven_shared.effects.jobs import JobQuery
@@ -95,7 +97,19 @@ class TopicPreviews:
         readers = [group for group in members if name in await topics_of_members(members[group])]
         records = None if held is None else sum(map(len, held.values()))
         exported_to = find_visible_exports(call, [topic]).get(name, [])
-        return _answer_effects(describe_deletion(name, records, readers, exported_to))
+        return _answer_effects(
+            describe_deletion(name, records, readers, exported_to, self._transforms_using(call, name))
+        )
+
+    def _transforms_using(self, call: AdminRequest, topic: str) -> list[str]:
+        """Returns those of the topic's transforms that the caller may list."""
+        transforms = (call.realm or self._services).metadata.image.of(Transforms).by_name
+        return [
+            name
+            for name, each in transforms.items()
+            if topic in each.current.deployment.topics
+            and call.access.sees_with(cluster_right_shortcuts.LIST_GROUPS, call.stored(group_of(name)))
+        ]
 
     async def _read_settings(self, call: AdminRequest, name: str) -> dict[str, str | None]:
         if not call.access.sees(Operation.DESCRIBE_CONFIGS, _TOPIC, call.stored_topic(name)):

@@ -37,8 +37,10 @@ from rivven.protocol import messages as m
 from rivven.protocol.api import ApiKey
 from rivven.types import Operation, PartitionByName, ResourceType
 
-READERS_MAX = 10
-"""The most consumer groups that are shown with one partition."""
+READERS_MAX = 11
+"""The most consumer groups that are listed with one partition. That is one more than the page shows, so that
+it can say that there are more.
+"""
 
 _RETENTION = ("cleanup.policy", "retention.ms", "retention.bytes")
 

@@ -9,7 +9,7 @@ only with proof that it was not appended. Whatever is not known to be such proof
 | NOT_LEADER_OR_FOLLOWER with the text `NOT_APPENDED`       | sent again              |
 | the leader does not know the partition yet                | sent again              |
 | a quota, or one of `_REFUSALS`                            | not stored              |
-| any other NOT_LEADER_OR_FOLLOWER, as all from 0.7.0       | in doubt                |
+| any other NOT_LEADER_OR_FOLLOWER                          | in doubt                |
 | a time-out, a broken call, a failed disk, a deleted topic | in doubt                |
 """
 

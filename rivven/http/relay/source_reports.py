@@ -7,9 +7,7 @@ from rivven.telemetry.source_status import SourceFacts, SourceKey
 
 
 class KeepSource(Question[None], tag="source"):
-    """Stores a runner's status report about a source on the receiving node, or with None removes it. Needs
-    cluster level 7.
-    """
+    """Stores a runner's status report about a source on the receiving node, or with None removes it."""
 
     seconds = 1.5
 

@@ -279,7 +279,6 @@ class Consumers:
         """Returns each group's members. Newer group types are omitted if one of their topics is denied."""
         found: dict[str, list[SeenMember]] = {}
         for node, led in (await self._groups_by_coordinator(call, groups)).items():
-            led.sort(key=lambda name: is_share(groups[name]))  # An older node refuses these, so ask last.
             with suppress(RivvenError):
                 async for some in current_time_slice().slices(led, GROUPS_PER_REQUEST):
                     for key, request in _describe_requests([groups[name] for name in some]):

@@ -9,6 +9,7 @@ class JobCounts(BaseModel):
     waiting: int | None = Field(
         default=None, description="Ready, and not yet taken. Null while a leader does not answer."
     )
+    masked_reason: str | None = Field(default=None, description="Why a mask keeps jobs from a worker.")
     delayed: int = Field(default=0, description="Set aside until their first delivery is due.")
     running: int = Field(default=0, description="Locked for a worker.")
     retrying: int = Field(default=0, description="Delivered before, and not yet taken again.")

@@ -110,9 +110,7 @@ class LagExplanation:
         causes.sort(key=lambda cause: get_args(CauseKind).index(cause.kind))
         if self._silent:
             nodes = ", ".join(map(str, sorted(self._silent)))
-            self._unchecked.append(
-                f"Times and causes may be missing: node {nodes} does not answer, or runs an older version."
-            )
+            self._unchecked.append(f"Times and causes may be missing: node {nodes} does not answer.")
         return LagReport(partitions, members, causes, sorted(self._unchecked))
 
     # -- the rows --------------------------------------------------------------------------------------------
@@ -250,7 +248,12 @@ class LagExplanation:
             for each in denials
             if each.action == "consume" or (each.principal, each.resource) not in unread
         )
-        return list(dict.fromkeys(causes))[:CAUSES_OF_A_KIND]
+        return self._first_few(list(dict.fromkeys(causes)), "denials")
+
+    def _first_few(self, causes: list[Cause], kind: str) -> list[Cause]:
+        if len(causes) > CAUSES_OF_A_KIND:
+            self._unchecked.append(f"Only {CAUSES_OF_A_KIND} of {len(causes):,} {kind} are listed.")
+        return causes[:CAUSES_OF_A_KIND]
 
     async def _explain_throttles(
         self, lagging: list[PartitionLag], evidence: GroupEvidence | None
@@ -276,9 +279,8 @@ class LagExplanation:
             for throttle in answer
             if not members or (throttle.principal, throttle.client_id) in members
         }
-        return [_describe_throttle(Principal.parse(user), quota) for user, quota in sorted(found)][
-            :CAUSES_OF_A_KIND
-        ]
+        causes = [_describe_throttle(Principal.parse(user), quota) for user, quota in sorted(found)]
+        return self._first_few(causes, "exceeded quotas")
 
     # -- other nodes -----------------------------------------------------------------------------------------
 

@@ -226,14 +226,14 @@ class TokenAuthentication:
             ends = min(ends, token.previous_until_ms)
         self._used(token.token_id, now_ms, host)
         origin = token.origin
-        transform = origin.id if origin is not None and origin.kind == TRANSFORM else ""
+        transform, serial = (origin.id, origin.serial) if origin and origin.kind == TRANSFORM else ("", "")
         return Authenticated(
             Principal(token.owner.kind, token.owner.name, realm),
             expires_at_ms=ends,
             groups=self.groups(token),
             owner_groups=self.owner_groups(token),
             credential=Credential(
-                "token", token.token_id, version, transform=transform, consent=token.consent
+                "token", token.token_id, version, serial=serial, transform=transform, consent=token.consent
             ),
             scope=token.scope,
         )

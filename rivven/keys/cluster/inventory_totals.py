@@ -13,7 +13,7 @@ from rivven.cluster.metadata.image import MetadataImage
 from rivven.cluster.metadata.nodes import node_of
 from rivven.cluster.metadata.replica_history import Holders
 from rivven.keys.inventory import NOTHING, KeyInventory, Stored, TopicKeyUse
-from rivven.keys.operations import BACKUP_IS_BEHIND, Rewrapped, RewriteProgress
+from rivven.keys.operations import Rewrapped, RewriteProgress
 
 
 def total_inventory(answers: Mapping[int, KeyInventory], image: MetadataImage) -> KeyInventory:
@@ -101,5 +101,5 @@ def total_rewrap(parts: Sequence[Rewrapped], note: str) -> Rewrapped:
         unchanged=sum(each.unchanged for each in parts),
         retirable=tuple(kek for each in parts for kek in each.retirable),
         note=" ".join(dict.fromkeys([*(each.note for each in parts if each.note), note])),
-        finished=all(each.finished and each.note != BACKUP_IS_BEHIND for each in parts),
+        finished=all(each.finished for each in parts),
     )

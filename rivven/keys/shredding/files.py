@@ -22,6 +22,7 @@ from dataclasses import astuple, replace
 from typing import Any, Final
 from uuid import UUID
 
+from rivven.audit.events import timestamp
 from rivven.keys import key_file
 from rivven.keys.former_keks import FormerKekFile
 from rivven.keys.key_file import KeyFileRefused, disk_failures
@@ -161,6 +162,16 @@ class ErasureFiles:
                 ):
                     found[entry.id] = fields
         return found
+
+    def is_overdue(self, key_id: str, now_ms: int) -> bool:
+        """Whether a certificate still awaits this KEK's destruction after its date. Raises
+        KeyProviderError."""
+        return any(
+            kek["key_id"] == key_id and not kek["destroyed"]
+            for fields in self.pending_certificates().values()
+            if fields["pending_until"] <= timestamp(now_ms)
+            for kek in fields["key_encryption_keys"]
+        )
 
     def _entry(self, certificate_id: str) -> CertificateEntry | None:
         known = self._entries.get(certificate_id)

@@ -372,6 +372,8 @@ class TopicShredding:
         key_ids = {key_id.hex() for key_id in stored.key_ids} | {
             key for key in segment_keys if key is not None
         }
+        old_keks = await self._keks.keks_to_destroy(names, [OldKek(stored.key_name, stored.wrapped.key_id)])
+        await self._keks.check_destroyable(kek.key_id for kek in old_keks)
         return Erasure(
             id=uuid.uuid4().hex,
             cluster_id=self._metadata.image.cluster_id,
@@ -382,9 +384,7 @@ class TopicShredding:
             provider=self._keks.provider.name,
             partitions=limit_segment_lists(partitions),
             topic_key_ids=tuple(sorted(key_ids)),
-            old_keks=await self._keks.keks_to_destroy(
-                names, [OldKek(stored.key_name, stored.wrapped.key_id)]
-            ),
+            old_keks=old_keks,
             accepted_plaintext=accept_plaintext,
             remote=remote_facts(bucket.holders, bucket.was_plain),
         )

@@ -20,8 +20,9 @@ Why a crash is safe at every step
 ---------------------------------
 - `begin` creates the new KEKs before it stores the record. A provider that refuses them therefore stops the
   shredding while nothing is deleted yet.
-- A step is recorded only after it is done, and can be repeated. A KEK that is already gone counts as
-  destroyed.
+- A step is recorded only after it is done, and can be repeated.
+- A KEK counts as destroyed only if the provider says so of that very KEK (`_destruction_date`). No error
+  does, because an ingress, another account or another keyring does not find a living key either.
 - Just before each KEK is destroyed, `_check_unused` confirms again that no old KEK wraps a key, because a
   mistake here would make other topics unreadable.
 - If the key store is backed up to a bucket, that copy is renewed before a KEK is destroyed. A former
@@ -45,7 +46,7 @@ from rivven.keys.key_store_backup import StoreCopies
 from rivven.keys.shredding.files import ErasureFiles
 from rivven.keys.shredding.record import Erasure, Step
 from rivven_keys.files import KeyFileRefused
-from rivven_keys.provider import BuiltInProvider, KeyGone, KeyRefused
+from rivven_keys.provider import BuiltInProvider, KeyGone, KeyLifecycle, KeyRefused
 
 RETRY_SECONDS_MIN: Final = 1.0
 RETRY_SECONDS_MAX: Final = 60.0
@@ -275,14 +276,29 @@ class Shredder:
         assert self.running is not None
         provider = await self._wrappings.provider_of(self.running.id)
         self._check_unused()
-        try:
-            found = await asyncio.to_thread(provider.destroy, key_id)
-            until_ms = None if found.complete else found.until_ms
-            if not found.complete and until_ms is None:
-                raise StorageFailed(f"the key provider does not report when {key_id} will be destroyed")
-        except KeyGone:
-            until_ms = None  # destroyed before a crash, or by its owner
+        until_ms = await asyncio.to_thread(self._destruction_date, provider, key_id)
         await self._save(self.running.with_destroyed(key_id, until_ms))
+
+    def _destruction_date(self, provider: KeyLifecycle, key_id: str) -> int | None:
+        """Has a KEK destroyed, and returns when that will be done, or None if it is. It blocks."""
+        try:
+            found = provider.destroy(key_id)
+        except KeyGone as error:
+            if provider.state(key_id) == "destroyed":
+                return None
+            raise StorageFailed(f"the key provider does not confirm the destruction: {error}") from None
+        except KeyRefused:
+            # Another account's key is out of sight once it is deleted. It must not block later erasures,
+            # so they stay pending, as the first one does.
+            now_ms = self._clock.now_ms()
+            if self._records.is_overdue(key_id, now_ms):
+                return now_ms
+            raise
+        if found.complete:
+            return None
+        if found.until_ms is None:
+            raise StorageFailed(f"the key provider does not report when {key_id} will be destroyed")
+        return found.until_ms
 
     def _check_unused(self) -> None:
         assert self.running is not None

@@ -14,6 +14,7 @@ from google.protobuf.message_factory import GetMessageClass
 
 from rivven.schemas.protobuf.files import ProtoFiles
 from rivven.schemas.schema import NESTING_MAX, InvalidValue
+from rivven_shared.varints import uvarint
 
 TYPE_MEMBER: Final = "@type"
 """The JSON key that names a value's message type, if that is not the first in its schema."""
@@ -54,7 +55,7 @@ def encoded(files: ProtoFiles, value: Any) -> bytes:
     if missing := message.FindInitializationErrors():
         raise InvalidValue(f"the required field {kind.name}.{missing[0]} is missing")
     numbers = (0,) if indexes == (0,) else (len(indexes), *indexes)
-    return b"".join(_varint(2 * each) for each in numbers) + bytes(message.SerializeToString())
+    return b"".join(uvarint(2 * each) for each in numbers) + bytes(message.SerializeToString())
 
 
 def _try_fill_message(message: Message, members: Any, files: ProtoFiles) -> bool:
@@ -118,7 +119,3 @@ def _read_message_indexes(payload: bytes) -> tuple[tuple[int, ...], int]:
             if len(numbers) == numbers[0] + 1:
                 return tuple(numbers[1:]) or (0,), at + 1
     raise InvalidValue("the payload does not begin with message indexes")
-
-
-def _varint(number: int) -> bytes:
-    return bytes([number]) if number < 0x80 else bytes([number & 0x7F | 0x80]) + _varint(number >> 7)

@@ -32,12 +32,10 @@ from tests.dev.transcript import strip_output
 from tests.features.bridges.consents import consume, login, properties
 from tests.features.data_rules import canary
 from tests.shipped import trail
-from tests.shipped.broker import FOR_EARLIER_COMMITS, ShippedBroker
+from tests.shipped.broker import ShippedBroker
 from tests.shipped.browser import CHROMIUM
 from tests.shipped.cluster import ShippedCluster
-from tests.shipped.command import execute
 from tests.shipped.connection import Account
-from tests.shipped.earlier import SECOND_RELEASE, program_of
 from tests.shipped.registry import RegistryHttp, record, user_with
 from tests.shipped.tenants import admin_of, make_tenant, rivven_as
 
@@ -487,20 +485,6 @@ def test_documented_commands_grant_and_revoke_a_bridge_consent(source, target, t
     assert json.loads(consume(reader, "cards", 1)[0]) == {"card": "****"}
     types(revoke)
     target.until(lambda: problem_of(target, "to-west"))
-
-
-@pytest.mark.nightly
-def test_bridge_refuses_a_source_broker_of_an_older_release(target, tmp_path):
-    old = ShippedBroker(tmp_path / "old", settings=FOR_EARLIER_COMMITS)
-    old.program = program_of(SECOND_RELEASE, tmp_path)
-    made = execute(
-        [old.program, "server", "init", "--config", old.config_path, "--admin", "admin", "-o", "json"]
-    )
-    old.admin = Account("admin", json.loads(made.stdout)["password"])
-    with old, pytest.raises(ClientFailed, match="too old to consent"):
-        target.sdk.create_bridge(
-            "old", properties(old, old.admin), topics=[new_topic(old.connection(), b"one")]
-        )
 
 
 @pytest.mark.nightly

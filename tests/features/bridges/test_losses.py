@@ -20,9 +20,8 @@ from tests.dev.runbook import blocks
 from tests.dev.transcript import assert_shown, parse_steps
 from tests.features.bridges.following import PAGE, fill, numbered, until_told
 from tests.features.bridges.sites import PATIENT, Site, told_to_bridge
-from tests.shipped.broker import FOR_EARLIER_COMMITS, ShippedBroker
+from tests.shipped.broker import ShippedBroker
 from tests.shipped.cluster import ShippedCluster
-from tests.shipped.earlier import SEVENTH_RELEASE, program_of
 from tests.shipped.registry import RegistryHttp, record, user_with
 from tests.shipped.tenants import api_of, make_tenant
 
@@ -387,22 +386,3 @@ def test_new_schema_at_the_source_is_no_problem_of_the_bridge(source, target):
             fill(here, "orders", count - 1, count)
             assert there.read("orders", count) == numbered(0, count)
     assert "bridge calm:" not in target.node.logged()
-
-
-@pytest.mark.nightly
-def test_source_of_0_7_0_is_asked_about_patterns_and_what_it_cannot_tell_is_listed(target, tmp_path):
-    broker = ShippedBroker(tmp_path / "old", settings=FOR_EARLIER_COMMITS)
-    broker.program = program_of(SEVENTH_RELEASE, tmp_path)
-    broker.init()
-    with broker, RegistryHttp(broker) as registry:
-        old, rivven = Site(broker), Terminal(target.node)
-        old.create("old")
-        registry.register("old-value", record("a"))
-        make_tenant(target.served, "old")
-        login = login_file(old, "old", ["old*"])
-        created = rivven(f"bridge create old --from {login} --topics old*,new* --groups * --into old/prod")
-        assert IN_PART in created.err and UNKNOWN in created.err
-        target.caught_up("old")
-        promoted = rivven.json("bridge promote old")
-    assert named(promoted) == {("topic", "old*"), ("topic", "new*"), ("group", "*"), ("setting", "")}
-    assert IN_PART in reason_of(promoted, "new*") and UNKNOWN in reason_of(promoted, "old*")

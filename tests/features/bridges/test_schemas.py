@@ -21,9 +21,9 @@ from rivven.features.bridges.serving.schemas import SCHEMAS_KEY, SUBJECT_KEY
 from tests.conformance import wire
 from tests.conformance.client import Client
 from tests.features.bridges.sites import PATIENT, SECONDS, Site, told_to_bridge
-from tests.shipped.broker import FOR_EARLIER_COMMITS, ShippedBroker
+from tests.shipped.broker import ShippedBroker
 from tests.shipped.cluster import ShippedCluster
-from tests.shipped.earlier import EIGHTH_RELEASE, RELEASED, SIXTH_RELEASE, program_of
+from tests.shipped.earlier import NINTH_RELEASE, RELEASED, program_of
 from tests.shipped.registry import RegistryHttp, confluent_client, record, user_with
 from tests.shipped.tenants import make_tenant, rivven_as
 
@@ -209,27 +209,7 @@ def test_import_confirms_the_ids_that_it_copies_or_finds_equal(source, target, t
 
 
 @pytest.mark.nightly
-def test_bridges_from_and_to_0_6_0_copy_records_and_reserve_the_ids_in_them(tmp_path):
-    old = ShippedBroker(tmp_path / "old", settings=FOR_EARLIER_COMMITS)
-    old.program = program_of(SIXTH_RELEASE, tmp_path)
-    old.init()
-    new = ShippedBroker(tmp_path / "new", settings=FOR_EARLIER_COMMITS)
-    paid, value = record("order", name="shop.Paid"), {"order": "seven"}
-    with old, new:
-        for site, topic in ((Site(old), "from-old"), (namespace_at(new, "shop"), "from-new")):
-            site.create(topic)
-            write(site, topic, paid, value, **BY_RECORD)
-        Site(old).bridge("to-old", site, ["from-new"])
-        assert Site(old).read("from-new", 1)
-        Site(new).bridge("to-new", Site(old), ["from-old"])
-        Site(new).caught_up("to-new")
-        Site(new).rivven("bridge", "promote", "to-new", "--force", "--yes")
-        with RegistryHttp(new) as registry:
-            assert (registry.read("/schemas/ids/1"), registry.register("new", '"int"')) == ("E40403", 2)
-
-
-@pytest.mark.nightly
-@pytest.mark.parametrize("commit", [RELEASED, EIGHTH_RELEASE])
+@pytest.mark.parametrize("commit", [RELEASED, NINTH_RELEASE])
 def test_single_node_with_a_bridge_can_go_back_to_a_release(source, tmp_path, commit):
     here, broker = namespace_at(source, f"back-{commit}"), ShippedBroker(tmp_path / "target")
     here.create("events")

@@ -128,9 +128,9 @@ def test_batch_damaged_on_disk_is_withheld_from_a_masked_reader(w):
     with path.open("r+b") as segment:
         segment.seek(content.index(b'"card"'))
         segment.write(b'"cart"')
-    records = w.analyst.fetch(topic, 0).records
-    assert not holds_canary(records)
-    assert offsets_and_values(records) == [(1, masked_order(1))]
+    answer = w.analyst.fetch(topic, 0)
+    assert answer.error_code == E.KAFKA_STORAGE_ERROR and not answer.records
+    assert w.owner.delete_topic(topic) == 0
 
 
 @pytest.mark.parametrize("change", ["a rule comes", "the right goes"])

@@ -1,4 +1,4 @@
-"""A search reads unencrypted batches as they are stored, and must not take damaged ones at their word."""
+"""A search gets unencrypted batches with their stored offsets, and must not trust damaged ones."""
 
 import pytest
 
@@ -18,7 +18,7 @@ def desk(tmp_path_factory):
 
 @pytest.mark.parametrize(
     ("at", "bit", "said"),
-    [(7, 8, "offset 6 follows 13"), (7, 4, "offset 1 follows 4"), (-3, 1, "CRC")],
+    [(7, 8, "offset 6 follows 13"), (7, 4, "offset 1 follows 4"), (-3, 1, None)],
     ids=["raised offset", "lowered offset", "identifier"],
 )
 def test_search_refuses_a_damaged_batch(desk, at, bit, said):
@@ -35,3 +35,5 @@ def test_search_refuses_a_damaged_batch(desk, at, bit, said):
         file.write(content)
     with pytest.raises(ClientFailed, match=said):
         desk.find(topic, keys=["person-5"])
+    if said is None:  # The broker has taken the partition offline, so the search has got no answer.
+        assert f"{segment}, position {position}: the batch's CRC-32C" in desk.broker.logged()

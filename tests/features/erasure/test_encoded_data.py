@@ -196,22 +196,40 @@ def test_long_key_value_or_header_with_an_unknown_guid_is_named(desk):
 
 
 GUID = UUID("00112233-4455-6677-8899-aabbccddeeff")
-WINDOWED = GUID.bytes + (1_800_000_000_000).to_bytes(8)
+OTHER_GUID = UUID("a81d4fae-7dec-41d0-a765-00a0c91e6bf6")
+WINDOW = (1_800_000_000_000).to_bytes(8)
+
+
+def test_guid_in_the_byte_order_of_dotnet_is_found(desk):
+    topic = desk.topic((OTHER_GUID.bytes_le, "v"), (GUID.bytes_le, "v"), (GUID.bytes, "v"))
+    assert offsets(desk.find(topic, keys=[str(GUID)])) == {topic: [1, 2]}
+
+
+@pytest.mark.parametrize("window", [WINDOW, WINDOW + bytes(4), WINDOW * 2], ids=["time", "join", "session"])
+def test_windowed_uuid_key_is_a_near_miss_and_found_by_its_bytes(desk, window):
+    topic = desk.topic((OTHER_GUID.bytes + window, "v"), (GUID.bytes + window, "v"))
+    for identifier, offset in (OTHER_GUID, 0), (GUID, 1):
+        plan = desk.find(topic, keys=[str(identifier)])
+        assert offsets(plan) == {topic: []} and near_misses(plan) == {"--key VALUE": [offset]}
+    assert offsets(desk.find(topic, keys=[(GUID.bytes + window).hex()])) == {topic: [1]}
 
 
 @pytest.mark.parametrize(
-    ("key", "identifier", "as_bytes"),
-    [
-        (b"\x08\x86\xf0\x02", ANN, 143060994),
-        (WINDOWED, str(GUID), WINDOWED.hex()),
-        (GUID.bytes_le, str(GUID), "33221100554477668899aabbccddeeff"),
-    ],
-    ids=["Protobuf", "windowed UUID", ".NET"],
+    ("identifier", "own", "other"),
+    [(42, "082a", "082b"), (ANN, "0886f002", "0887f002"), (2**42, "0880808080808001", "0881808080808001")],
+    ids=["like a text", "like an Integer", "like a Long"],
 )
-def test_key_that_is_not_recognized_is_found_by_its_bytes_as_the_manual_says(desk, key, identifier, as_bytes):
-    topic = desk.topic((key, "v"))
-    assert not desk.find(topic, keys=[identifier]).records
-    assert offsets(desk.find(topic, keys=[identifier, as_bytes])) == {topic: [0]}
+def test_short_protobuf_key_without_a_schema_id_is_a_doubt(desk, identifier, own, other):
+    topic = desk.topic((bytes.fromhex(other), "v"), (bytes.fromhex(own), "v"))
+    plan = desk.find(topic, keys=[identifier])
+    [warning] = plan.warnings
+    assert offsets(plan) == {topic: []} and plan.doubts
+    assert f"1 unlisted records {NOT_WHOLE}" in warning and "offset 1 of partition 0" in warning
+
+
+def test_protobuf_key_of_four_bytes_is_found_by_the_number_that_they_spell(desk):
+    topic = desk.topic((b"\x08\x87\xf0\x02", "v"), (b"\x08\x86\xf0\x02", "v"))
+    assert offsets(desk.find(topic, keys=[ANN, 143060994])) == {topic: [1]}
 
 
 def test_windowed_long_key_is_a_near_miss(desk):

@@ -32,6 +32,7 @@ from tests.features.erasure.restoring import (
     send_dated,
 )
 from tests.shipped.broker import ShippedBroker
+from tests.shipped.command import execute
 from tests.shipped.earlier import FIFTH_RELEASE, program_of
 from tests.shipped.erasures import NO_WAIT, let_erase
 from tests.shipped.on_disk import holding
@@ -296,7 +297,7 @@ def test_python_calls_reapply_a_certificate_and_a_repeated_call_adds_no_order(de
 
 
 @pytest.mark.nightly
-def test_certificate_of_the_last_release_is_reapplied_by_the_brokers_clock_or_a_statement(tmp_path, capsys):
+def test_certificate_of_0_5_0_is_reapplied_by_the_brokers_clock_or_a_statement(tmp_path, capsys):
     broker = ShippedBroker(tmp_path / "broker", settings=NO_WAIT)
     present, broker.program = broker.program, program_of(FIFTH_RELEASE, tmp_path)
     names = ("dated", "stamped", "written")
@@ -309,7 +310,10 @@ def test_certificate_of_the_last_release_is_reapplied_by_the_brokers_clock_or_a_
             send_dated(desk, name, ("bob", 1), *([] if name == "written" else [("ann", 2)]))
         copy_disk(broker)
         send_dated(desk, "written", ("ann", 2))
-        [order] = admin.erase(admin.find_records(names, People(keys=["ann"]), dead_letters=False))
+        login = broker.connection().librdkafka_file(tmp_path / "login.properties")
+        released = [broker.program, "--command-config", login, "--admin-url", broker.admin_url()]
+        done = execute([*released, "erase", *names, "--key", "ann", "--yes", "-o", "json"], check=True)
+        [order] = json.loads(done.stdout)["orders"]
         Path("old.json").write_bytes(certificate_after(admin, order))
         Path("erasure.pub").write_text(admin.erasure_key())
         assert "timestamps" not in Path("old.json").read_text()

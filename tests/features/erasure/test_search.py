@@ -4,6 +4,7 @@ import json
 import subprocess
 import sys
 from base64 import b64encode
+from contextlib import nullcontext
 from io import BytesIO
 from uuid import UUID
 
@@ -173,6 +174,17 @@ def test_erasure_plan_starts_at_the_new_log_start_after_a_trim_during_the_search
     trim(connection, topic, plan_trim(connection, topic, [], 3, None))
     [part] = next(begun.run().bodies(""))["topics"][0]["partitions"]
     assert (part["start"], part["end"], part["offsets"]) == (3, 5, [3, 4])
+
+
+@pytest.mark.parametrize("ending", ["done", "failed"])
+def test_erasure_search_keeps_no_text_of_a_record_after_its_end(desk, ending, monkeypatch):
+    topic = desk.topic({"customer": 420, "name": "Zoë"}, {"customer": 42})
+    begun = RecordSearch(desk.admin.connection, [topic], People(fields={"customer": [42]}))
+    if ending == "failed":
+        monkeypatch.setattr(search, "MATCHES_MAX", 0)
+    with pytest.raises(Refused) if ending == "failed" else nullcontext():
+        begun.run()
+    assert not begun._finder._screen._harmless
 
 
 def test_erasure_search_needs_unmask_for_read_masks_and_warns_of_write_masks(desk):

@@ -107,7 +107,7 @@ def test_cancelled_order_lets_the_next_redrive_send_exactly_the_held_job(desk, c
 
 def test_redrive_holds_a_job_that_a_mask_has_withheld_while_an_order_lists_it(desk, client):
     jobs = Jobs(client, desk.admin, b"no JSON", CANARY, b"{}")
-    assert configure(client, jobs.name, jobs_enable="true") == 0
+    assert configure(client, jobs.name, jobs_enable="true", jobs_masked="warn") == 0
     order = jobs.order()
     rule = {"name": jobs.name, "topics": [jobs.name], "type": "MaskField", "config": {"fields": ["card"]}}
     desk.admin.add_data_rules([rule])

@@ -1,23 +1,15 @@
-"""In a cluster, an order crosses a dead letter that is under way, a fail-over, and nodes of 0.5.0."""
-
-import shutil
+"""In a cluster, an order crosses a dead letter that is under way, and a fail-over."""
 
 import pytest
 
-from rivven_client.failures import ClientFailed
 from rivven_client.jobs.redrive import Redrive
 from tests.cluster.served import coordinator, write
-from tests.conformance.client import Client, fresh
+from tests.conformance.client import fresh
 from tests.conformance.sharing import REJECT, Sharer, send_dead_letters
-from tests.features.dead_letters.queues import letters, queue, reject_all
-from tests.features.erasure.desk import desk_in
-from tests.golden.released.sites import initialise
-from tests.shipped.broker import ADMIN, RIVVEN
+from tests.features.dead_letters.queues import letters
 from tests.shipped.cluster import ShippedCluster
-from tests.shipped.connection import Account
-from tests.shipped.earlier import FIFTH_RELEASE, program_of
-from tests.shipped.erasures import CANARY, ERASABLE, let_erase, order_erasure, searched
-from tests.shipped.tenants import admin_of, api_of, rivven_as
+from tests.shipped.erasures import CANARY, let_erase, order_erasure, searched
+from tests.shipped.tenants import admin_of, api_of
 
 pytestmark = [pytest.mark.cluster, pytest.mark.nightly, pytest.mark.timeout(300)]
 
@@ -117,59 +109,3 @@ def test_letter_under_way_fails_the_order_and_a_new_coordinator_keeps_held_lette
         with admin_of(cluster[leader]) as admin:
             admin.cancel_erasure(waiting)
         assert redrive(cluster[third], held) == ["sent"]
-
-
-def test_beside_a_released_node_the_order_warns_and_a_redrive_stops_at_a_listed_job(tmp_path):
-    cluster, released = ShippedCluster(tmp_path, 2, settings=SETTINGS), program_of(FIFTH_RELEASE, tmp_path)
-    old, new = cluster[1], cluster[2]
-    for directory in old.directory.glob("broker-data*"):
-        shutil.rmtree(directory)
-    old.admin = new.admin = Account(ADMIN, initialise(old, released))
-    old.program = released
-    with cluster:
-        cluster.wait_whole()
-        coordinator(cluster, name := fresh())
-        let_erase(api_of(new), "admin")
-        new_queue(cluster, name, (2, 1), b"before", CANARY, b"after")
-        reject(cluster, name, 2, 3)
-        copies(cluster, name, 2, 3)
-        waiting = order(cluster, name, 2)
-        with admin_of(new) as admin:
-            assert "a node of 0.5.0" in " ".join(admin.erasure(waiting)["caveats"]["search_again"])
-        with pytest.raises(ClientFailed, match="this broker cannot say which"):
-            redrive(old, name)
-        with pytest.raises(ClientFailed, match="need cluster level 10"):
-            redrive(new, name)
-
-        old.program = RIVVEN
-        old.restart()
-        cluster.wait_whole()
-        assert rivven_as(new, None, "cluster", "upgrade", "--yes").returncode == 0
-        cluster.until(lambda: all(api_of(node).get("/v1/cluster")["level"] >= 10 for node in (old, new)))
-        assert redrive(new, name) == ["listed", "sent"]
-        with cluster.client(cluster.leader(name)) as client:
-            assert client.values(name, 3) == [b"before", b"after"]
-
-
-def test_single_node_that_goes_back_and_returns_keeps_its_held_letter(tmp_path):
-    released = program_of(FIFTH_RELEASE, tmp_path)
-    with desk_in(tmp_path, {"erasure.wait.ms": 3_600_000}) as desk:
-        broker = desk.broker
-        let_erase(desk.admin.api, "admin")
-        with Client(broker.connection()) as client:
-            name = queue(client, CANARY, b"other", **ERASABLE)
-            waiting = order_erasure(desk.admin.api, searched(client, name))
-            reject_all(client, name)
-            broker.until(lambda: len(letters(client, name)) == 2)
-        assert redrive(broker, name) == ["listed", "sent"]
-
-        broker.program = released
-        broker.restart()
-        with pytest.raises(ClientFailed, match="this broker cannot say which"):
-            redrive(broker, name)
-
-        broker.program = RIVVEN
-        broker.restart()
-        with admin_of(broker) as admin:
-            admin.cancel_erasure(waiting)
-        assert redrive(broker, name) == ["sent"]

@@ -218,6 +218,21 @@ def test_sdk_schema_mismatch_error_names_the_field_but_not_the_value(login, valu
     assert SECRET not in str(raised.value)
 
 
+@pytest.mark.parametrize("place", ["prefix", "header"])
+def test_sdk_writes_and_refuses_later_records_like_the_first(broker, login, topic, place):
+    with Producer(values=Avro(ORDER, id_in=place), **login) as producer:
+        for _ in range(3):
+            producer.send(topic, TEA, key="k")
+        producer.send(topic, None, key="k")
+        producer.send(topic, TEA, headers={"__value_schema_id": b"of another record"})
+        for wrong in ({"key": 7}, {"key": bytearray(b"k")}, {"partition": "0"}):
+            with pytest.raises(Refused, match=next(iter(wrong))):
+                producer.send(topic, TEA, **wrong)
+    first, *later, tombstone, copied = [(each.value, list(each.headers)) for each in broker.records(topic)]
+    assert (later, tombstone, copied) == ([first, first], (None, []), first)
+    assert read(login, topic, Avro(), 3) == [TEA] * 3
+
+
 def test_sdk_reports_undecodable_records_individually(broker, login, topic):
     made = generated("Order")
     send(login, topic, Protobuf(made), made(id=1))

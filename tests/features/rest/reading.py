@@ -1,6 +1,6 @@
-"""What the tests of reads share."""
+"""What the tests that read or post records share."""
 
-from confluent_kafka import Producer
+from confluent_kafka import OFFSET_BEGINNING, Consumer, KafkaError, Producer, TopicPartition
 
 
 def write(site, topic, *records, **settings):
@@ -51,3 +51,29 @@ def offered_cursor(web, topic, **query):
     answer = get(web, topic, **query)
     assert code(answer) == 41001
     return answer.json()["cursor"]
+
+
+def refused(answer, code):
+    """Returns the message of an error that has stored nothing."""
+    assert (answer.status_code, answer.json().get("error_code")) == (code // 100, code), answer.text
+    return answer.json()["message"]
+
+
+def stored(door, topic, partitions=1):
+    """Returns a topic's messages by partition and offset."""
+    settings = {"group.id": "unused", "enable.partition.eof": True, "enable.auto.commit": False}
+    consumer = Consumer(door.broker.connection().librdkafka() | settings | {"fetch.wait.max.ms": 10})
+    found, unfinished = {}, set(range(partitions))
+    try:
+        consumer.assign([TopicPartition(topic, index, OFFSET_BEGINNING) for index in unfinished])
+        while unfinished:
+            message = consumer.poll(60)
+            assert message is not None
+            if message.error() is None:
+                found[message.partition(), message.offset()] = message
+            else:
+                assert message.error().code() == KafkaError._PARTITION_EOF
+                unfinished.discard(message.partition())
+    finally:
+        consumer.close()
+    return found

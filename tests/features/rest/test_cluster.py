@@ -18,7 +18,6 @@ from tests.conformance.web import Web, web_of
 from tests.interop.reference import Reference
 from tests.seeds import seeds
 from tests.shipped.cluster import ShippedCluster
-from tests.shipped.earlier import SEVENTH_RELEASE, program_of
 
 pytestmark = [pytest.mark.cluster, pytest.mark.slow]
 
@@ -220,27 +219,6 @@ def test_readers_by_cursor_get_each_stored_record_once_and_in_order_despite_kill
             load.wait_for_readers(log)
         print(f"{len(load.stored)} stored, {len(load.refused)} refused, {len(load.in_doubt)} in doubt")
         load.check(log)
-
-
-@pytest.mark.nightly
-def test_new_node_writes_and_reads_at_a_leader_of_0_7_0(tmp_path):
-    cluster = ShippedCluster(tmp_path)
-    cluster[1].program = program_of(SEVENTH_RELEASE, tmp_path)
-    with cluster:
-        cluster.create_topic(replicas=[[1, 2, 3], [3, 1, 2]], name=TOPIC)
-        assert cluster.leader(TOPIC) == 1
-        _, callers = new_token(cluster)
-        records = [{"partition": 0, "value": "old"}, {"partition": 1, "value": "new"}]
-        expected = {(0, 0): "old", (1, 0): "new"}
-        assert post(callers[1], records).status == 404, "that release has no such route"
-        assert post(callers[2], records).status == 200
-        assert dict(rows_of(read(callers[2]))) == expected
-
-        with cluster.client(2) as client:
-            stranger = callers[2].as_user(client.create_user())
-        assert post(stranger, records).json["error_code"] == 40301
-        assert read(stranger).json["error_code"] == 40301
-        assert read_by_kafka(cluster) == expected
 
 
 @pytest.mark.nightly

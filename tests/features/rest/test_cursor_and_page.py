@@ -110,7 +110,7 @@ def test_odd_records_are_shown_or_reported_and_block_nothing(monkeypatch):
 
 def test_damage_is_not_taken_for_an_odd_record():
     with pytest.raises(CorruptBatch):
-        rendered(batch(0)[:-2] + b"w\0")
+        rendered(batch(0)[:16] + b"!" + batch(0)[17:])  # The checksum does not cover the magic byte.
 
 
 def test_batches_that_expand_are_left_to_a_worker():

@@ -7,12 +7,13 @@ import time
 from concurrent.futures import ThreadPoolExecutor
 
 import pytest
-from confluent_kafka import OFFSET_BEGINNING, Consumer, KafkaError, Producer, TopicPartition
+from confluent_kafka import Producer
 
 from rivven.features.rest.produce import ADMISSION_SECONDS
 from rivven_shared.job_delays import NOT_BEFORE_HEADER
 from tests.conformance.client import Client
 from tests.features.rest.door import V2, Door
+from tests.features.rest.reading import refused, stored
 from tests.shipped import trail
 from tests.shipped.broker import ShippedBroker
 from tests.shipped.tenants import admin_of
@@ -30,32 +31,6 @@ def post(web, topic, records, embedded="json", **query):
 def places(answer):
     assert answer.status_code == 200, answer.text
     return [(each["partition"], each["offset"]) for each in answer.json()["offsets"]]
-
-
-def refused(answer, code):
-    """Returns the message of an error that has stored nothing."""
-    assert (answer.status_code, answer.json().get("error_code")) == (code // 100, code), answer.text
-    return answer.json()["message"]
-
-
-def stored(door, topic, partitions=1):
-    """Returns a topic's messages by partition and offset."""
-    settings = {"group.id": "unused", "enable.partition.eof": True, "enable.auto.commit": False}
-    consumer = Consumer(door.broker.connection().librdkafka() | settings | {"fetch.wait.max.ms": 10})
-    found, unfinished = {}, set(range(partitions))
-    try:
-        consumer.assign([TopicPartition(topic, index, OFFSET_BEGINNING) for index in unfinished])
-        while unfinished:
-            message = consumer.poll(60)
-            assert message is not None
-            if message.error() is None:
-                found[message.partition(), message.offset()] = message
-            else:
-                assert message.error().code() == KafkaError._PARTITION_EOF
-                unfinished.discard(message.partition())
-    finally:
-        consumer.close()
-    return found
 
 
 @pytest.fixture

@@ -38,7 +38,7 @@ async def observed(*given, **named):
         (files / "held").touch()
         await asyncio.sleep(0.01)
     if (files / "damage").exists():
-        return {index: each._replace(batches=each.batches[:-1] + b"!") for index, each in found.items()}
+        return {index: each._replace(batches=each.batches[:16] + b"!" * 99) for index, each in found.items()}
     return found
 
 read.fetch = observed

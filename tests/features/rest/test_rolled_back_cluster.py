@@ -10,6 +10,7 @@ from tests.features.bridges.sites import Site
 from tests.features.rest.reading import write
 from tests.shipped.broker import ShippedBroker
 from tests.shipped.cluster import ShippedCluster
+from tests.shipped.command import RIVVEN
 from tests.shipped.earlier import EIGHTH_RELEASE, program_of
 from tests.shipped.records_http import once_available
 
@@ -181,19 +182,17 @@ def test_cursor_skips_nothing_after_the_only_replica_is_rolled_back(tmp_path):
 
 
 @pytest.mark.nightly
-def test_nodes_of_0_8_0_and_newer_ones_continue_each_others_cursors(tmp_path):
+def test_cursor_of_0_8_0_goes_on_after_the_upgrade(tmp_path):
     cluster = ShippedCluster(tmp_path)
-    old, new = cluster[1], cluster[2]
-    old.program = program_of(EIGHTH_RELEASE, tmp_path)
+    for node in cluster.nodes.values():
+        node.program = program_of(EIGHTH_RELEASE, tmp_path)
     with cluster:
         topic = cluster.create_topic(factor=3, retention_ms=-1)
-        released = read(old, topic)["cursor"]
-        stop(old)
-        post(cluster, topic, "first", 1)
-        cursor = follow(new, topic, released, ["first"])
+        released = read(cluster[1], topic)["cursor"]
+        for node in cluster.nodes.values():
+            node.end()
+            node.program = RIVVEN
         cluster.start()
-        post(cluster, topic, "second", 1)
-        follow(old, topic, cursor, ["second"])
-        old.program = new.program
-        old.restart()
-        follow(old, topic, released, ["first", "second"])
+        cluster.wait_whole()
+        post(cluster, topic, "first", 1)
+        follow(cluster[2], topic, released, ["first"])

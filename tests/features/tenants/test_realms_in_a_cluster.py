@@ -1,55 +1,23 @@
-"""Tenants in a cluster: its level, changes through any node, and snapshots."""
+"""Tenants in a cluster: changes through any node, and snapshots."""
 
-import json
 import signal
 from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 
-from rivven.cluster.metadata.nodes import LEVELS
 from rivven.errors import ErrorCode
 from rivven.protocol import messages as m
 from rivven.protocol.api import ApiKey
 from rivven.types import Operation, ResourceType
 from rivven_client.admin.http import path
-from tests.cluster.joining import refusal
 from tests.conformance.client import fresh
 from tests.conformance.web import web_of
 from tests.console.visitor import Visitor
-from tests.shipped.broker import ADMIN, RIVVEN
 from tests.shipped.cluster import ShippedCluster
-from tests.shipped.command import execute
 from tests.shipped.connection import Account
-from tests.shipped.earlier import SECOND_RELEASE, program_of
 from tests.shipped.tenants import api_of, make_tenant, rivven_as
 
 pytestmark = [pytest.mark.cluster, pytest.mark.slow, pytest.mark.timeout(240)]
-
-
-def test_creating_tenants_is_refused_until_all_nodes_are_upgraded(tmp_path):
-    cluster, released = ShippedCluster(tmp_path, 2), program_of(SECOND_RELEASE, tmp_path)
-    older, newer = cluster[1], cluster[2]
-    execute(["rm", "-r", *older.directory.glob("broker-data*")], check=True)
-    init = ["server", "init", "--config", older.config_path, "--admin", ADMIN, "-o", "json"]
-    older.admin = newer.admin = Account(
-        ADMIN, json.loads(execute([released, *init], check=True).stdout)["password"]
-    )
-    older.program = released
-    with cluster:
-        refused = rivven_as(newer, None, "tenant", "create", "acme")
-        assert refused.returncode and "an older version runs on node 1" in refused.stderr
-        refused = rivven_as(older, None, "tenant", "create", "acme")
-        assert refused.returncode and "older version" in refused.stderr
-        assert api_of(newer).get(path("tenants"))["items"] == []
-        older.program = RIVVEN
-        older.restart()
-        cluster.until(
-            lambda: f"level {LEVELS[1]}" in rivven_as(newer, None, "cluster", "upgrade", "--yes").stdout
-        )
-        make_tenant(newer, "acme")
-        late = cluster.add(3)
-        late.program = released
-        assert f"the cluster is at level {LEVELS[1]}" in refusal(late)
 
 
 def test_tenant_changes_through_any_node_keep_quota_counts_exact(tmp_path):

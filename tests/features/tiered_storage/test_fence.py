@@ -6,7 +6,6 @@ import signal
 
 import pytest
 
-from rivven.cluster.metadata.nodes import LEVELS
 from rivven.core.start_failures import ExitCode
 from tests.conformance.client import Client
 from tests.features.tiered_storage.backups import (
@@ -194,16 +193,10 @@ def test_cluster_nodes_started_from_old_disk_copies_do_not_change_the_bucket_bac
 
 @pytest.mark.nightly
 @pytest.mark.cluster
-def test_upgraded_cluster_writes_the_bucket_fencing_object_once_the_cluster_level_is_raised(
-    seaweed, tmp_path
-):
+def test_upgraded_cluster_writes_the_bucket_fencing_object_at_its_old_cluster_level(seaweed, tmp_path):
     with Features(tmp_path, seaweed).unpack(THIRD_RELEASE).running() as features:
         cluster, key = features.cluster, f"{PREFIX}fence"
         wait_for_backup(cluster[1])
-        assert not seaweed.keys(key) and "rivven cluster upgrade" in cluster[1].logged()
-        cluster.until(
-            lambda: f"level {LEVELS[1]}" in rivven_as(cluster[1], None, "cluster", "upgrade", "--yes").stdout
-        )
         cluster.until(lambda: seaweed.keys(key))
         number = json.loads(seaweed.read(key))["number"]
         cluster[2].restart()

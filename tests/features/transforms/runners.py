@@ -10,8 +10,10 @@ from pathlib import Path
 
 from confluent_kafka import OFFSET_BEGINNING, Consumer, TopicPartition
 
+from rivven_shared.token_text import TOKEN_USER
 from tests.shipped.broker import RIVVEN
 from tests.shipped.command import spawn
+from tests.shipped.connection import Account
 from tests.shipped.tenants import admin_of
 from tests.shipped.waiting import until
 
@@ -24,14 +26,22 @@ class Runner:
         self.directory, self.program = directory, program
         self.config = directory / "connect.yaml"
         self.config.write_text(json.dumps(keys, indent=2))
-        # A runner hands its mechanism on to its transforms, so it keeps the default whatever the test uses.
-        connection = broker.connection(account=account).with_mechanism("SCRAM-SHA-256")
-        self.login = connection.librdkafka_file(directory / "client.properties")
-        with self.login.open("a") as file:
-            file.write(f"admin.url={broker.admin_url()}\n")
+        self.broker, self.login = broker, directory / "client.properties"
+        self.log_in_as(account)
         self.log = directory / "runner.log"
         self.env = {**os.environ, **(env or {})}
         self.process = None
+
+    def log_in_as(self, account):
+        """Writes the client file."""
+        # A runner hands its mechanism on to its transforms, so it keeps the default whatever the test uses.
+        self.broker.connection(account=account).with_mechanism("SCRAM-SHA-256").librdkafka_file(self.login)
+        with self.login.open("a") as file:
+            file.write(f"admin.url={self.broker.admin_url()}\n")
+
+    def log_in_with(self, token):
+        """Writes the client file for a token that was just created or rotated."""
+        self.log_in_as(Account(TOKEN_USER + token["info"]["id"], token["kafka_password"]))
 
     def start(self):
         command = [self.program, "connect", "--config", self.config, "--command-config", self.login]

@@ -44,7 +44,7 @@ def test_transform_test_passes_a_file_of_json_records_unchanged(tried, tmp_path)
 
 
 def test_transform_test_routes_keyed_lines_to_the_named_outputs(tried):
-    words = "--key-separator", ":", "--output", "good", "--output", "odd"
+    words = "--key-separator", ":", "--output-topic", "good", "--output-topic", "odd"
     _, printed, _ = tried(signed(guests.route(b"x", "odd")), "1:a\n2:x\n", *words)
     assert [(r["topic"], r["key"], r["value"]) for r in printed] == [("good", "1", "a"), ("odd", "2", "x")]
 

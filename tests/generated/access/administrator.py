@@ -42,11 +42,6 @@ class Administrator(Scenario):
     def check(self):
         self.inspector.check(self.random)
 
-    @property
-    def current(self):
-        """Whether the options and spellings that 0.6.0 refuses may be used."""
-        return self.site.program is None
-
     def run(self, line):
         self.note(f"rivven {line}")
         return self.site.command(line)

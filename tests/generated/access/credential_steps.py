@@ -28,7 +28,7 @@ class TokenSteps(Administrator):
         owner = self.pick(name for name in USERS if name not in users or users[name].enabled)
         scope = self._some_scope()
         options = "".join(f" --scope '{entry}'" for entry in _written(scope))
-        spelling = owner if self.current and self.chance(0.3) else self.spelled(f"user:{owner}")
+        spelling = owner if self.chance(0.3) else self.spelled(f"user:{owner}")
         made = self.run(f"auth token create --name played --owner {spelling}{options}")
         token = Credential("api-token", owner, local=owner in users, early=owner not in users, scope=scope)
         self.hand_out_api_token(token, made)

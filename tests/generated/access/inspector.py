@@ -57,8 +57,6 @@ class Inspector:
         self._site, self._model = site, model
         self.holders: list[Holder] = []
         probes = [*kafka_probes(), *route_probes()]
-        if site.program:
-            probes = _served_by(site, probes)
         self._probes = [each for each in probes if (each.in_tenant if site.in_tenant else each.in_root)]
         self.unseen = {(probe, allowed) for probe in self._probes for allowed in (True, False)}
 
@@ -126,8 +124,7 @@ class Inspector:
         agree(f"the old connection of {label} is served", session.is_connected(), False)
         agree(f"the console serves {label}", session.is_in_console(), False)
         agree(f"the Admin API answers {label}", session.ask("GET", "/v1/topics").status, 401)
-        if self._site.program is None:
-            agree(f"a read over HTTP answers {label}", session.ask("GET", READ_OVER_HTTP).status, 401)
+        agree(f"a read over HTTP answers {label}", session.ask("GET", READ_OVER_HTTP).status, 401)
         with closing(Session(self._site.broker, session.secret)) as new:
             for mechanism in session.secret.mechanisms:
                 agree(f"{label} logs in by {mechanism}", new.connect(mechanism), False)
@@ -183,12 +180,12 @@ class Inspector:
             return
         action = operation if operation == "erase" else operation.upper().replace("-", "_")
         query = {"action": action, "resource": resource}
-        by_id = credential.is_token and holder.handle and self._site.program is None
+        by_id = credential.is_token and holder.handle
         if by_id and (asker.secret.delegated or random.random() < 0.5):
             asker = self._site.admin
             query["token_id"] = holder.handle
         elif asker.secret.delegated:
-            return  # 0.6.0 cannot be asked about a token.
+            return
         elif not credential.is_token and random.random() < 0.5:
             asker = self._site.admin
             query["principal"] = f"user:{credential.user}"
@@ -199,15 +196,6 @@ class Inspector:
             condition = on_cluster_or(operation, resource)
         expected = is_met(condition, "", holds)
         agree(f"explain allows {query} to {holder.label}", answer["allowed"], expected, answer)
-
-
-def _served_by(site, probes):
-    """Leaves out the routes that an earlier release lacks. The console's are in no document."""
-    newer = {f"GET /console/api/topics/{{topic}}/{change}/plan" for change in ("settings", "deletion")}
-    probes = [probe for probe in probes if probe.key not in newer and " /rest/" not in probe.key]
-    paths = site.admin.must("GET", "/openapi.json")["paths"]
-    served = {f"{method.upper()} {path}" for path in paths for method in paths[path]}
-    return [probe for probe in probes if " /v1/" not in probe.key or probe.key in served]
 
 
 def is_met(needs, name, holds):

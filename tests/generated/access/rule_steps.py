@@ -120,8 +120,8 @@ class RuleSteps(Administrator):
         wide = [] if self.site.in_tenant else ["user:*", "user:*", "role:admin"]
         return self.pick([*wide, "role:consumer", *(f"role:{role}" for role in ROLES)])
 
-    def _some_host(self, with_ranges):
-        return "*" if self.chance(0.6) else self.pick(_ADDRESSES + (_RANGES if with_ranges else ()))
+    def _some_host(self):
+        return "*" if self.chance(0.6) else self.pick(_ADDRESSES + _RANGES)
 
     @step(10)
     def add_acl(self):
@@ -138,7 +138,7 @@ class RuleSteps(Administrator):
         self.create_acl(False, principal, permission)
 
     def create_acl(self, allow, principal, permission, host=None):
-        host = host or self._some_host(self.current)
+        host = host or self._some_host()
         operations = permission.operations(kind_of(permission.resource))
         rules = [Rule(allow, principal, permission.resource, operation, host) for operation in operations]
         self.model.acls.update(rules)
@@ -151,8 +151,6 @@ class RuleSteps(Administrator):
     def remove_acls(self):
         rule = self.pick(self.model.acls)
         given = [name for name in Rule._fields if name == "principal" or self.chance(0.7)]
-        if not self.current and "host" in given:
-            given.remove("host")
         self.remove_like(rule, given)
 
     def remove_like(self, rule, given):
@@ -184,7 +182,7 @@ class RuleSteps(Administrator):
         if principal != "user:*" and self.chance(0.2):
             resource, operation = "*", "all"
         allow = not self.site.in_tenant and self.chance(0.5)
-        self.model.policies.add(Rule(allow, principal, resource, operation, self._some_host(True)))
+        self.model.policies.add(Rule(allow, principal, resource, operation, self._some_host()))
         self.write_policies()
 
     @step(2)

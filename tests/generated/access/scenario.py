@@ -36,11 +36,10 @@ class AccessScenario(UserSteps, RoleSteps, RuleSteps, TokenSteps, RevocationStep
 
 
 class SharedAccessScenario(DirectorySteps, NamespaceSteps, FormSteps, AccessScenario):
-    """Adds the steps that are not played on 0.6.0: a directory, a second namespace, sets and stale forms."""
+    """Adds a directory, a second namespace, sets and stale forms."""
 
 
 @contextmanager
-def access_scenario(directory, in_tenant=False, program=None):
-    kind = SharedAccessScenario if program is None else AccessScenario
-    with running_site(directory, in_tenant, program) as site, closing(kind(site)) as scenario:
+def access_scenario(directory, in_tenant=False):
+    with running_site(directory, in_tenant) as site, closing(SharedAccessScenario(site)) as scenario:
         yield scenario

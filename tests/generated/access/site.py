@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import json
 import os
-import shlex
 from contextlib import closing, contextmanager
 from hashlib import sha256
 
@@ -20,7 +19,6 @@ from tests.features.tenants.isolation.modules import VENDOR_PEM, module
 from tests.generated.access.sessions import NAMESPACE, SCRAM, TENANT, Secret, Session
 from tests.shipped.broker import TLS_ENGINE, ShippedBroker
 from tests.shipped.client_certificates import ClientAuthority
-from tests.shipped.command import execute
 from tests.shipped.issuer import AUDIENCE, ScriptedIssuer
 from tests.shipped.tenants import make_tenant
 
@@ -46,22 +44,18 @@ _FILES = {
 
 
 class Site:
-    """With `program`, that earlier release is both the broker and the administrator's command."""
-
-    def __init__(self, directory, in_tenant, program):
+    def __init__(self, directory, in_tenant):
         self.in_tenant = in_tenant
-        self.program = program
         self.broker = ShippedBroker(directory, settings=_SETTINGS)
         self.authority = ClientAuthority(directory / "clients")
         self.issuer = ScriptedIssuer(self.broker.pki)
         self.folder = Folder(directory / "directory")
-        self.has_directory_users = program is None and not in_tenant
+        self.has_directory_users = not in_tenant
         self.ids: dict[str, dict[str, object]] = {}
         self.admin: Session
 
     def configure(self):
         broker, directory = self.broker, self.broker.directory
-        broker.program = self.program or broker.program
         (directory / "policies").mkdir()
         for name, text in _FILES.items():
             self.write(name, text)
@@ -77,7 +71,8 @@ class Site:
             ],
             admin=local | {"tls": tls | {"client_auth": "optional"}},
             auth={
-                **({} if self.program else self._newer_auth_settings()),
+                "password_provider": self._install_provider(),
+                "removal_grace_secs": 3600,  # No suspension may run out during a history.
                 "scram": {"iterations": 4096, "decoy_shapes": [{"iterations": 4096, "salt_bytes": 32}]},
                 "users_file": str(directory / "users.yaml"),
                 "oidc": {"issuers": [issuer]},
@@ -91,10 +86,6 @@ class Site:
             },
             tenants={"issuer_networks": ["127.0.0.0/8", "::1/128"], **(policies if self.in_tenant else {})},
         )
-
-    def _newer_auth_settings(self):
-        """No suspension may run out during a history."""
-        return {"password_provider": self._install_provider(), "removal_grace_secs": 3600}
 
     def _install_provider(self):
         self.broker.patch(self.folder.installation)
@@ -115,14 +106,7 @@ class Site:
 
     def command(self, line):
         """Runs a command as the administrator, and returns its JSON. It must succeed."""
-        broker, account = self.broker, self.admin.secret.account
-        if self.program is None:
-            return self.terminal().json(line)
-        login = broker.connection(account=account).librdkafka_file(broker.directory / "login.properties")
-        where = ["--command-config", login, "--admin-url", broker.admin_url(), "--timeout", "60"]
-        done = execute([self.program, *where, *shlex.split(line), "-o", "json"], timeout=120)
-        assert done.returncode == 0, f"{line}: {done.stderr}"
-        return json.loads(done.stdout)
+        return self.terminal().json(line)
 
     def restart(self):
         self.broker.restart()
@@ -191,8 +175,8 @@ def erasure_order(order, topic, topic_id):
 
 
 @contextmanager
-def running_site(directory, in_tenant=False, program=None):
-    site = Site(directory, in_tenant, program)
+def running_site(directory, in_tenant=False):
+    site = Site(directory, in_tenant)
     site.configure()
     with site.issuer, site.broker.unharmed() as broker:
         account = make_tenant(broker, TENANT, admin="admin").account() if in_tenant else broker.admin

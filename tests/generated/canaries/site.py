@@ -198,7 +198,7 @@ def _sdk_format(record):
 def _rule_document(topic, rule):
     config = {} if rule.context is None else {"subjects": [f":{rule.context or '.'}:"]}
     if rule.kind != "validate":
-        config |= {"when": rule.kind, "key": "clear" if rule.keeps_key else "token"}
+        config |= {"when": rule.kind, "key": "clear" if rule.keeps_key else "token", "headers": []}
         config |= {"fields": list(rule.fields), "tags": [schemas.TAG] if rule.by_tag else []}
     kind = "Validate" if rule.kind == "validate" else "MaskField"
     return {"name": f"{topic.name}-{rule.kind}", "topics": [topic.name], "type": kind, "config": config}

@@ -7,6 +7,7 @@ import subprocess
 import sys
 from dataclasses import replace
 
+from tests.architecture.source import ROOT
 from tests.generated.endings.program import STRUCK
 from tests.shipped.client_certificates import ClientAuthority, ClientFiles
 from tests.shipped.cluster import ShippedCluster
@@ -44,9 +45,9 @@ class Site:
 
 
 class Member:
-    """One run of a program, with the SDK in the directory `sdk`."""
+    """One run of a program."""
 
-    def __init__(self, arguments, sdk, path):
+    def __init__(self, arguments, path):
         self.arguments = arguments
         self._output, self._errors = path.with_suffix(".out"), path.with_suffix(".err")
         with self._output.open("wb") as output, self._errors.open("wb") as errors:
@@ -56,7 +57,7 @@ class Member:
                 stdin=subprocess.PIPE,
                 stdout=output,
                 stderr=errors,
-                env={"PYTHONPATH": str(sdk), "HOME": str(path.parent), "PATH": os.defpath},
+                env={"PYTHONPATH": str(ROOT), "HOME": str(path.parent), "PATH": os.defpath},
             )
 
     def lines(self):

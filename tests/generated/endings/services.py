@@ -49,10 +49,9 @@ class Service(Scenario):
     always = ("rebalance", "certificate_change")
     """These rare steps end a history that has not had them."""
 
-    def __init__(self, site, sdk, directory, seed, commit="processed"):
+    def __init__(self, site, directory, seed):
         super().__init__()
-        self.site, self.sdk, self.directory = site, sdk, directory
-        self.commit = commit
+        self.site, self.directory = site, directory
         # The driver's seed is shared by all kinds of service, which should not all get the same shapes.
         self.shapes = Random(f"{type(self).__name__} {seed}")
         self.exits = Random(f"exits of {type(self).__name__} {seed}")
@@ -89,12 +88,9 @@ class Service(Scenario):
             "goes_on": closing in ("with", "finally") and choose([True, False]),
             "on_sigterm": choose(["exit", "flag", "close"]),
         }
-        # Outside a `for` statement, the default cannot learn of an exception that was caught.
-        is_default = self.commit == "processed"
-        shape["patience_s"] = None if is_default and closing == "except, finally" else choose([None, 0.01])
-        may_give_up = not shape["goes_on"] and not (is_default and shape["patience_s"])
-        shape["gives_up"] = may_give_up and self.exits.choice([None, "break", "return"])
-        shape["options"] = {"commit": self.commit, "commit_every_s": choose([0.05, 5])}
+        shape["patience_s"] = choose([None, 0.01])
+        shape["gives_up"] = not shape["goes_on"] and self.exits.choice([None, "break", "return"])
+        shape["options"] = {"commit_every_s": choose([0.05, 5])}
         return shape
 
     def arguments(self, slot):
@@ -112,7 +108,7 @@ class Service(Scenario):
         return [program.__file__, json.dumps(shape, default=str)]
 
     def spawn(self, slot, arguments):
-        self.running[slot] = Member(arguments, self.sdk, self.directory / f"run-{len(self.members)}")
+        self.running[slot] = Member(arguments, self.directory / f"run-{len(self.members)}")
         self.members.append(self.running[slot])
 
     def launch(self, slot):
@@ -317,7 +313,7 @@ class TransactionalService(Service):
 
     def shape(self):
         shape = super().shape()
-        shape["options"]["commit"] = self.shapes.choice(["manual", self.commit])
+        shape["options"] |= self.shapes.choice([{"commit": "manual"}, {}])
         return shape
 
     def feed(self, partitions=range(QUIET)):

@@ -12,6 +12,7 @@ from tests.conformance.client import Client
 from tests.golden.released.logged import FIRST_WRITER, KINDS, PROTOCOL, TOPIC, VALUES, is_logged, restored
 from tests.shipped.earlier import (
     EIGHTH_RELEASE,
+    ELEVENTH_RELEASE,
     FIFTH_RELEASE,
     NINTH_RELEASE,
     RELEASED,
@@ -26,6 +27,7 @@ from tests.shipped.earlier import (
     "commit",
     [
         RELEASED,
+        pytest.param(ELEVENTH_RELEASE, marks=pytest.mark.nightly),
         pytest.param(TENTH_RELEASE, marks=pytest.mark.nightly),
         pytest.param(NINTH_RELEASE, marks=pytest.mark.nightly),
         pytest.param(EIGHTH_RELEASE, marks=pytest.mark.nightly),
@@ -58,6 +60,7 @@ def test_broker_replays_a_released_versions_wal_and_serves_records_missing_from_
         (EIGHTH_RELEASE, 2),
         (NINTH_RELEASE, 2),
         (TENTH_RELEASE, 2),
+        (ELEVENTH_RELEASE, 2),
         (RELEASED, 2),
     ],
 )

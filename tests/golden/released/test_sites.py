@@ -18,6 +18,7 @@ from tests.golden.released.sites import KINDS, Site
 from tests.shipped.command import RIVVEN, execute
 from tests.shipped.earlier import (
     EIGHTH_RELEASE,
+    ELEVENTH_RELEASE,
     FIFTH_RELEASE,
     FOURTH_RELEASE,
     NINTH_RELEASE,
@@ -42,6 +43,7 @@ ARCHIVES = [
     )
     for commit in (
         RELEASED,
+        ELEVENTH_RELEASE,
         TENTH_RELEASE,
         NINTH_RELEASE,
         EIGHTH_RELEASE,

@@ -9,7 +9,6 @@ from uuid import UUID
 
 from rivven.cluster.metadata.commands import CreateTopic
 from rivven.cluster.metadata.mirrors.bridges import Bridge, Bridges, CreateBridge, ForMirror, MoveBridge
-from rivven.cluster.metadata.nodes import LEVELS, UpgradeCluster
 from rivven.cluster.metadata.placement import ElectLeaders, Reassign
 from rivven.features.bridges.data_rule_check import RuleCheck
 from rivven.features.bridges.mirroring import Mirroring
@@ -40,9 +39,6 @@ class MirrorWorld(World):
     def now_ms(self):
         return super().now_ms() + self.skipped_ms
 
-    def enrol(self, node, levels=LEVELS):
-        super().enrol(node, levels)
-
     async def started(self, process):
         async def source_of(_bridge):
             return SimulatedSource(self, self.sources)
@@ -69,7 +65,6 @@ class MirrorWorld(World):
 
     async def mirror(self, name, source, **configs):
         self.sources[name] = source
-        self.decide(UpgradeCluster())
         bridge = Bridge(name, UUID(int=len(self.commits)), "source:9092", "source", {}, (name,))
         self.decide(CreateBridge(bridge))
         settings = tuple((key.replace("_", "."), str(value)) for key, value in configs.items())

@@ -18,7 +18,7 @@ from rivven.cluster.metadata.bucket_key_holders import (
 )
 from rivven.cluster.metadata.controller import MetadataMachine
 from rivven.cluster.metadata.effective_broker_configs import EffectiveBrokerConfigs
-from rivven.cluster.metadata.nodes import ENCRYPTED, ClusterChanged, Node, NodeChanged, member_of
+from rivven.cluster.metadata.nodes import ENCRYPTED, LEVELS, ClusterChanged, Node, NodeChanged, member_of
 from rivven.cluster.metadata.partition_state import PartitionRow
 from rivven.cluster.metadata.topics import Placed, TopicCreated
 from rivven.cluster.peer_interfaces import Unanswered, Unreachable
@@ -228,7 +228,7 @@ class World:
         member = member_of(node_id, len(self.log) + 1)
         self.commit(
             NodeChanged(
-                Node(node_id, member, "key", "a:1", software="1", levels=(1, 6), defaults={ENCRYPTED: "true"})
+                Node(node_id, member, "key", "a:1", software="1", levels=LEVELS, defaults={ENCRYPTED: "true"})
             )
         )
 
@@ -268,7 +268,7 @@ class World:
                 assert len(copies) >= 2 - (key_id in self.bereft), "one disk has the only copy of a key"
 
     async def run(self, steps=400):
-        self.commit(ClusterChanged(6, 0))
+        self.commit(ClusterChanged(LEVELS[1], 0))
         for node_id in NODES:
             self.give_disk(node_id)
             await self.start(node_id)

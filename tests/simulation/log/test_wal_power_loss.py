@@ -44,7 +44,12 @@ HARMS = {
     "only ciphertext is copied": KEPT,
 }
 """How the simulation must fail without each rule."""
-FIRST_SEEDS = {"a frame is synced": 5, "a torn frame is not replayed": 164, "the zeros are synced": 129}
+FIRST_SEEDS = {
+    "a frame is synced": 5,
+    "a replay is synced": 8,
+    "a torn frame is not replayed": 164,
+    "the zeros are synced": 129,
+}
 """Where the search begins for a rule whose harm few seeds show, or earlier seeds show in another way."""
 
 

@@ -11,15 +11,14 @@ import pytest
 from msgspec.structs import replace
 
 from rivven.cluster.metadata import partition_state
-from rivven.cluster.metadata.nodes import LEVELS, UpgradeCluster
 from rivven.cluster.metadata.partition_state import NO_LEADER, PartitionRow
 from rivven.cluster.metadata.placement import SettleRows
-from rivven.cluster.replication import post_crash_elections
+from rivven.cluster.replication import follower_truncation, post_crash_elections
 from rivven.cluster.replication.post_crash_elections import ABSENT_SECONDS
 from rivven.log.checkpoint import CHECKPOINT_NAME, ENDS_NAME
 from rivven.log.retention import delete_records_before
 from tests.seeds import seeds
-from tests.simulation.replication.nodes import World
+from tests.simulation.replication.nodes import World, table
 
 SEEDS = seeds(20)
 SEEDS_PER_TEST = 10
@@ -28,11 +27,7 @@ LAGGING_FILES = (f"/data/{ENDS_NAME}", f"/data/{CHECKPOINT_NAME}")
 
 
 class Doubting(World):
-    def enrol(self, node, levels=LEVELS):
-        super().enrol(node, levels)
-
     async def begin(self, *replicas, **configs):
-        self.decide(UpgradeCluster())
         await self.topic(*replicas, **configs)
         self.committed = [[] for _ in replicas]
         await self.write()
@@ -114,8 +109,8 @@ def test_outages_with_unnoticed_damage_lose_no_committed_record(first):
     simulate(range(first, first + SEEDS_PER_TEST))
 
 
-def _trusting(row, node, rules, *, clean, doubts, restarted=partition_state.after_restart):
-    return restarted(row, node, rules, clean=clean, doubts=False)
+def _trusting(row, node, rules, *, clean, restarted=partition_state.after_restart):
+    return restarted(row, node, rules, clean=clean or rules.durable)
 
 
 def _first_leads(row, ends, may_join, rules, compared=partition_state.after_log_comparison):
@@ -237,6 +232,43 @@ def test_after_an_outage_a_longer_replica_that_missed_a_record_deletion_is_not_e
         await world.start(1)
         await world.settled()
         assert not await world.read(world.copy(world.row().leader))
+
+    Doubting().run(scenario)
+
+
+def test_crashed_isr_member_that_must_be_copied_anew_is_not_elected_with_a_part_of_the_log(monkeypatch):
+    async def scenario(world):
+        await world.topic((1, 2), cleanup_policy="compact", min_insync_replicas=2)
+        await world.produce((b"kept", b"1"), (b"deleted", b"2"))
+        await world.whole()
+        files = (*LAGGING_FILES, world.copy(2).log.usable().active.data.path)
+        before = {path: world.disks[2].content(path) for path in files}
+        await world.produce((b"deleted", None))
+        await world.whole()
+        world.kill(2)
+        for path, content in before.items():
+            world.disks[2].put(path, content)
+        for _ in range(2):
+            await world.compact(world.copy(1).log)
+
+        # The leader orders a new copy, because it has dropped the tombstone, and dies before it sends one.
+        async def restart_and_lose_the_leader(*arguments, restart=follower_truncation.restart):
+            await restart(*arguments)
+            monkeypatch.undo()
+            world.kill(1)
+
+        monkeypatch.setattr(follower_truncation, "restart", restart_and_lose_the_leader)
+        await world.start(2)
+        await world.until(lambda: 1 not in world.up)
+        world.fence(1)
+        await asyncio.sleep(3 * ABSENT_SECONDS)
+        assert world.row().leader == NO_LEADER
+
+        await world.start(1)
+        await world.whole()
+        assert world.row().synced == (1, 2)
+        for node in (1, 2):
+            assert table(await world.read(world.copy(node))) == {b"kept": b"1"}
 
     Doubting().run(scenario)
 

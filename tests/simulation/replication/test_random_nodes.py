@@ -9,7 +9,6 @@ from contextlib import suppress
 
 import pytest
 
-from rivven.cluster.metadata.nodes import LEVELS, UpgradeCluster
 from rivven.cluster.metadata.placement import ElectLeaders, Reassign
 from rivven.cluster.retention import run_retention
 from rivven.errors import RivvenError
@@ -26,17 +25,19 @@ from tests.simulation.replication.shortcuts import compare_shortcuts
 SEEDS = seeds(5)
 CUT_INSIDE_A_BATCH = 605
 """In this seed, an unclean election ends the shared history inside a follower's committed batch."""
+STOPPED_WHILE_REPLACED = 230442027
+"""In this seed, a clean stop interrupts the replacement of a damaged replica, and a power cut follows."""
+WRITTEN_WHILE_REPLACED = 824156055
+"""In this seed, a queued write reaches the write-ahead log during such a replacement, before a power cut."""
 PLACES = ((0, "t"), (1, "t"), (0, "c"))
-EXCUSED = re.compile(r"by the test|No such file or directory: '[^']*-\d'|No space|is full")
-"""Why a copy may be offline. Its directory is missing if the power went while it was being replaced."""
+EXCUSED = re.compile(r"by the test|No such file or directory: '[^']*-\d'|No space|is full|It leaves the ISR")
+"""Why a copy may be offline. Its directory is missing if the power went while it was being replaced. A member
+of the ISR goes offline before it is copied anew.
+"""
 
 
 class Expiring(World):
-    """Its records are far younger than the default retention. It has the newest cluster level."""
-
-    def enrol(self, node, levels=LEVELS):
-        super().enrol(node, levels)
-        self.decide(UpgradeCluster())
+    """Its records are far younger than the default retention."""
 
     async def started(self, process):
         process.tasks.spawn(
@@ -203,13 +204,13 @@ class History:
 
 
 @pytest.mark.medium
-@pytest.mark.parametrize("seed", sorted({*SEEDS, CUT_INSIDE_A_BATCH}))
+@pytest.mark.parametrize("seed", sorted({*SEEDS, CUT_INSIDE_A_BATCH, STOPPED_WHILE_REPLACED}))
 def test_replicas_agree_and_lose_nothing_under_random_faults(seed, caplog, monkeypatch):
     live(seed, caplog, monkeypatch)
 
 
 @pytest.mark.medium
-@pytest.mark.parametrize("seed", SEEDS)
+@pytest.mark.parametrize("seed", sorted({*SEEDS, WRITTEN_WHILE_REPLACED}))
 @pytest.mark.slow_variants
 def test_replicas_with_a_wal_agree_and_lose_nothing_under_random_faults(seed, caplog, monkeypatch):
     replayed = with_wal_everywhere(monkeypatch, seed)

@@ -3,10 +3,8 @@
 import asyncio
 
 import pytest
-from msgspec.structs import replace
 
 from rivven.cluster.metadata.commands import AlterBrokerConfigs, AlterTopicConfigs, ConfigChange
-from rivven.cluster.metadata.nodes import LEVELS, NodeChanged, UpgradeCluster
 from rivven.cluster.metadata.placement import Reassign
 from rivven.cluster.replication.throttle import FORGET_SECONDS, ByteAccounts, ByteRate
 from tests.simulation.replication.nodes import World, simulated
@@ -15,11 +13,6 @@ BATCH = 10_000
 
 
 async def filled(world, *replicas, batches=12, size=BATCH):
-    upgraded = tuple(NodeChanged(replace(node, levels=LEVELS)) for node in world.image.nodes.by_id.values())
-    for event in upgraded:
-        world.machine.apply(event)
-    world.commits.append(upgraded)
-    world.decide(UpgradeCluster())
     topic_id = await world.topic(*replicas)
     for index in range(len(replicas)):
         for _ in range(batches):

@@ -1,4 +1,4 @@
-"""A compacted topic beside the history. Its backup must give a reader the table that its log gives."""
+"""A compacted topic beside the history. Its backup must give a reader the table that each replica gives."""
 
 from __future__ import annotations
 
@@ -19,8 +19,6 @@ class CompactedBackup:
             "min_insync_replicas": 1 if self.unclean else 2,
         }
         await self.world.topic((1, 3, 4), name="c", cleanup_policy="compact", **settings)
-        if self.unclean:  # The log wins over its backup, because readers use the log alone.
-            self.world.objects.may_go_back = (self.world.folder(name="c"),)
 
     def step(self):
         world, random = self.world, self.random
@@ -50,4 +48,7 @@ class CompactedBackup:
                     each.offset: (each.key, each.value)
                     for each in read_records(batch, 0, parse_header(batch))
                 }
-        assert table(stored) == table(await world.read(leader)), "the backup of a compacted topic differs"
+        await world.whole()
+        for node in world.row(name="c").replicas:
+            found = table(await world.read(world.copy(node, name="c")))
+            assert found == table(stored), f"the backup of a compacted topic differs from node {node}"

@@ -140,10 +140,12 @@ class History:
                 self.overthrow(index)
             case 24 if self.switches:
                 world.switch_tiering(random.choice(("true", "false")))
+            case 25 | 26 | 27 if self.unclean and world.backup:
+                self.overthrow(0, "c")
 
-    def overthrow(self, index):
+    def overthrow(self, index, name="t"):
         """Let a replica fall behind, or if one has, lose all the others."""
-        world, row = self.world, self.world.row(index)
+        world, row = self.world, self.world.row(index, name)
         behind = [node for node in row.replicas if node not in row.synced]
         for node in row.synced if behind else [self.random.choice(row.replicas)]:
             if node in world.up:

@@ -377,3 +377,30 @@ def test_manual_states_the_requests_that_the_check_makes():
     listings = 1000 * checks + nodes * (looks + checks)
     stated = f"**{requests:,.0f} requests a day**, of which {listings:,.0f} are listings"
     assert stated in (ROOT / "docs/reference/bucket-backup.md").read_text()
+
+
+def test_objects_that_a_short_listing_hides_are_not_lost_and_a_real_loss_is_still_found():
+    async def scenario(world):
+        await world.topic()
+        await world.fill(10)
+        await world.good()
+        folder, list_objects = world.folder(), world.bucket.list
+
+        async def short(prefix, **more):
+            found = await list_objects(prefix, **more)
+            return found[:2] if prefix == folder else found
+
+        world.bucket.list, pieces = short, world.piece_keys_of()
+        await world.leader().remote.log.sweep()
+        await world.assert_restorable()
+        assert world.piece_keys_of() == pieces and not world.alarms
+        assert not (await world.up[1].inspection.verify(None, None, quick=True))["findings"]
+
+        world.lose(pieces[4])
+        dict.__setitem__(world.objects, pieces[6], world.objects[pieces[6]] + b"longer")
+        dict.__setitem__(world.objects, pieces[8], world.objects[pieces[8]][:-5])
+        await world.until(lambda: not set(pieces[4::2]) & set(world.piece_keys_of()), 4 * INTERVAL_SECONDS)
+        await world.assert_restorable()
+        assert set(pieces) - set(world.piece_keys_of()) == set(pieces[4::2])
+
+    CheckedWorld().run(scenario)

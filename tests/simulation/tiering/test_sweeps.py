@@ -72,3 +72,30 @@ def test_original_cluster_deletes_nothing_from_the_bucket_after_a_restore_elsewh
         assert objects_in(world, folder) == before and "foreign_prefix" in world.alarms[0]
 
     TieredWorld(size=3).run(scenario)
+
+
+@pytest.mark.medium
+def test_deleted_topic_is_listed_and_emptied_one_partition_at_a_time():
+    async def scenario(world):
+        topic_id = await world.topic((1,), (1,), (1,), **TIERED, min_insync_replicas=1)
+        await uploaded(world)
+        world.objects[f"{topic_id}/stray"] = b""
+        for index in range(3):
+            world.objects.update({f"{topic_id}/{index}/{number:020d}": b"" for number in range(100)})
+        largest = max(len(objects_in(world, world.folder(index))) for index in range(3))
+        list_objects, counts = world.bucket.list, []
+
+        async def counted(prefix):
+            counts.append(len(found := await list_objects(prefix)))
+            return found
+
+        async def folders(prefix):  # The fake's own would call `counted`.
+            return sorted({each.key.split("/")[1] for each in await list_objects(prefix)} - {"stray"})
+
+        world.bucket.list = counted
+        world.bucket.folders = lambda prefix: folders(prefix) if prefix else asyncio.sleep(0, [])
+        world.decide(DeleteTopic(topic_id))
+        await world.until(lambda: not objects_in(world, str(topic_id)), 20)
+        assert 100 <= max(counts) <= largest and not world.objects.complaints
+
+    TieredWorld(size=1).run(scenario)

@@ -100,6 +100,10 @@ def _hopeful(put_if):
     return put_and_ignore_silence
 
 
+def _unless_compacted(must_check):
+    return lambda part, epoch: must_check(part, epoch) and not part._partition.log.config.compacted
+
+
 def _up_to(end):
     return lambda log: log.usable() and end(log)
 
@@ -137,6 +141,12 @@ WITHOUT_A_RULE = {
         "must_check",
         lambda *_: False,
         "diverged|the log lacks",
+    ),
+    "an unclean leader downloads a compacted log": (
+        RemotePart,
+        "must_check",
+        _unless_compacted(RemotePart.must_check),
+        "diverged",
     ),
     "a log must continue the bucket's": (RemoteLog, "fits", lambda _: True, "the log lacks|differ"),
     "a new replica gets the producers": (

@@ -17,7 +17,7 @@ class WatchedObjects(dict):
         super().__init__()
         self.clock, self.in_use, self.complaints = clock, in_use, []
         self.heads, self.pieces, self.listed, self.unlisted_at = {}, {}, {}, {}
-        self.ends, self.may_go_back = {}, ()
+        self.ends = {}
         """The highest end that each folder has had."""
 
     def require(self, condition, complaint):
@@ -36,7 +36,7 @@ class WatchedObjects(dict):
         old, pieces = self.heads.get(folder, head), []
         self.require(head.epoch >= old.epoch, "an earlier leader has written the head")
         went_back = head.end < old.end or head.start < old.start
-        self.require(folder.startswith(self.may_go_back) or not went_back, "the head went back")
+        self.require(not went_back, "the head went back")
         for page in head.pages:
             if content := self.get(folder + page.name):
                 pieces += decode_page(folder, page, content)

@@ -16,7 +16,6 @@ from rivven.cluster.metadata.commands import (
     InitialiseCluster,
 )
 from rivven.cluster.metadata.identifiers import Identifiers
-from rivven.cluster.metadata.nodes import LEVELS, UpgradeCluster
 from rivven.cluster.metadata.placement import RegisterNode
 from rivven.errors import RivvenError
 from rivven.features.tiered_storage.backup.former_bucket_folders import FormerFolders
@@ -39,7 +38,7 @@ SIZES = Sizes(piece_bytes=6000, page_pieces=4)
 
 
 class Faults(BucketFaults):
-    """Nobody but the nodes changes the bucket, so any other fault than `unreachable` is a false alarm.
+    """Nobody but the nodes changes the bucket, so a fault is a false alarm unless an outage explains it.
 
     Only a node that is behind the metadata may be surprised by a sweep or by its successor.
     """
@@ -53,7 +52,7 @@ class Faults(BucketFaults):
         surprise = reason in ("missing_object", "conflict", "unknown_topic")
         behind = surprise and self._process.applied_index < len(self._world.commits)
         overtaken = behind or (reason == "missing_object" and not self._world.in_use(subject))
-        if reason != "unreachable" and not overtaken:
+        if reason not in ("unreachable", "not_downloaded") and not overtaken:
             self._world.alarms.append(f"{subject}: {reason}: {message}")
 
 
@@ -71,10 +70,6 @@ class TieredWorld(World):
         decide = self.machine.decide
         self.machine.decide = lambda command, ticket, _: decide(command, ticket, self.now_ms())
         self.decide(InitialiseCluster("simulated"))
-
-    def enrol(self, node, levels=LEVELS):
-        super().enrol(node, levels)
-        self.decide(UpgradeCluster())
 
     def decide(self, command):
         if isinstance(command, RegisterNode):

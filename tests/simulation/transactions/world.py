@@ -120,7 +120,6 @@ class Node:
         self.image = SimpleNamespace(
             topics={},
             deleted_under=lambda _name: [],
-            nodes=SimpleNamespace(level=2),
             realms=SimpleNamespace(last_number=0),
         )
         self.static_broker_values = defaultdict(lambda: 10**9)

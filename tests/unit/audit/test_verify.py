@@ -296,3 +296,21 @@ def test_record_of_a_removal_excuses_no_later_lines() -> None:
     details = {"removed_below": 4, "last_hash": "ab" * 32}
     removal = AuditEvent("audit", "retention", details=details, signed=True)
     assert not verify([Chain(Head(5, "ab" * 32)).append(removal, 1, KEY.sign).data]).intact
+
+
+def test_audit_verify_follows_the_chain_through_names_with_half_a_surrogate_pair() -> None:
+    chain = Chain(Head())
+    event = AuditEvent("authentication", "login", principal="user:eve\ud800")
+    made = [chain.append(event, 1).data, chain.checkpoint(2, KEY.sign, "k\ud800").data]
+    assert b"eve\\ud800" in made[0]
+    report = verify(made)
+    assert (report.intact, report.lines, report.checkpoints) == (True, 2, 1)
+    edited = verify([made[0].replace(b"ud800", b"ud801"), made[1]])
+    assert [finding.line for finding in edited.findings] == [2]
+
+
+@pytest.mark.parametrize("zone", [b"", b"+01:00", b"ZZ"])
+def test_audit_verify_reports_a_line_whose_time_has_lost_its_zone(zone: bytes) -> None:
+    made = lines(5)
+    made[2] = made[2].replace(b'Z"', zone + b'"', 1)
+    assert [finding.line for finding in verify(made).findings] == [4]

@@ -48,6 +48,22 @@ def test_produce_command_refuses_broken_json_after_yielding_the_complete_element
     assert written == [b"1"]
 
 
+@pytest.mark.parametrize("text", [b"[1,\n2,\n// three\n3]", b"[1,\n2,\n]", b'1\n{"a":\n1,}', b"[1,\n2\n3]"])
+@pytest.mark.parametrize("size", [1, 99])
+def test_produce_command_names_the_line_of_broken_json(text, size):
+    chunks = (text[at : at + size] for at in range(0, len(text), size))
+    with pytest.raises(click.UsageError, match="line 3: "):
+        flat(json_values(chunks, "f"))
+
+
+def test_produce_command_drops_spaces_after_csv_separators_only_if_the_header_has_them():
+    assert flat(csv_rows(lines('a, b\n1, 2\n3, " x, y"\n'), "f")) == [
+        b'{"a":"1","b":"2"}',
+        b'{"a":"3","b":" x, y"}',
+    ]
+    assert flat(csv_rows(lines("a,b\n1, 2\n"), "f")) == [b'{"a":"1","b":" 2"}']
+
+
 @pytest.mark.parametrize(("encoding", "newline"), [*SAVED, ("utf-8", "\r")])
 @pytest.mark.parametrize("separator", ",;\t")
 @pytest.mark.parametrize("first", ["", "sep=|\n"])

@@ -47,6 +47,11 @@ def test_properties_file_is_read_in_any_common_encoding(read, encoding):
     assert read(text, encoding) == expected
 
 
+def test_damaged_properties_file_with_a_byte_order_mark_is_refused_with_its_line(read):
+    with pytest.raises(ProfileError, match="line 2 is not UTF-8"):
+        read("\xef\xbb\xbfbootstrap.servers=h:1\n# größer", "latin-1")
+
+
 def test_password_in_a_properties_file_is_unescaped_by_properties_rules_and_then_jaas_rules(read):
     found = read(SCRAM + r'username="a\\"b" password="c\\\\d; username=e //f";')
     assert found == {"sasl.username": 'a"b', "sasl.password": r"c\d; username=e //f"}

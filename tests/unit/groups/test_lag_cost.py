@@ -100,7 +100,7 @@ def test_scrape_computes_no_lag_for_each_partition_of_each_group(monkeypatch):
         metrics=Fake(lag=Fake(show=lambda *arguments: shown.extend(arguments), show_jobs=lambda *_: None)),
     )
     bounds = {topic.topic_id: dict.fromkeys(range(PARTITIONS), (START, END))}
-    monkeypatch.setattr(ConsumerLag, "_offset_bounds", answer_with(bounds))
+    monkeypatch.setattr(ConsumerLag, "offset_bounds", answer_with(bounds))
 
     _, count = run_and_count_lags(ConsumerLag(services)._measure())
     series, omitted, unknown = shown

@@ -32,6 +32,7 @@ class ScriptedProvider:
     name = "file"
     location = "the keyring of a test"
     previous = None
+    replicates_keys = False
     opens = MeteredProvider.opens
 
     def present(self):

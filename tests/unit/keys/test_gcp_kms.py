@@ -119,6 +119,18 @@ def test_gcp_kms_not_found_is_no_proof_of_destruction_right_after_start_or_from_
         provider.destroy(FIRST)
 
 
+def test_deleted_gcp_kms_version_counts_as_destroyed_only_where_the_service_shows_other_keys(kms, connect):
+    connect().rotate("")
+    provider = connect()
+    del kms.versions[FIRST]
+    for deleted in (FIRST, f"{KEY}-deleted{VERSIONS}/1"):
+        assert provider.destroy(deleted).complete and provider.state(deleted) == "destroyed"
+    elsewhere = f"projects/another/{FIRST.split('/', 2)[2]}"
+    for ask in (provider.destroy, provider.state):
+        with pytest.raises(KeyGone):
+            ask(elsewhere)
+
+
 def test_interrupted_gcp_kms_rotation_continues_with_its_key_version(kms, connect):
     provider = connect()
     kms.fault(":updatePrimaryVersion", close=True, times=2)

@@ -128,6 +128,13 @@ def test_missing_pkcs11_key_is_no_proof_of_destruction_right_after_start_or_on_a
         provider.destroy(known)
 
 
+def test_pkcs11_key_that_its_owner_has_deleted_counts_as_destroyed(token, provider):
+    token.make("payments")
+    old = provider.current_id("payments")
+    token.keys("payments")[0].destroy()
+    assert provider.destroy(old).complete and provider.state(old) == "destroyed"
+
+
 def test_pkcs11_token_fault_is_not_reported_as_a_key_mismatch(provider, monkeypatch):
     wrapped = provider.wrap("", PLAIN, CONTEXT)
 

@@ -149,15 +149,10 @@ async def test_rewrap_and_shredding_wait_until_a_starting_node_may_write_to_the_
         assert certificate["state"] == "complete"
 
 
-@pytest.mark.parametrize(
-    ("note", "finished"),
-    [
-        ("", True),
-        ("The backup in the bucket still needs the older keys: rewrap again when it is up to date.", False),
-    ],
-)
-def test_cluster_rewrap_is_unfinished_if_an_older_node_only_warns_of_its_upload(note, finished):
-    assert total_rewrap([Rewrapped(1, 0, ()), Rewrapped(1, 0, (), note)], "Done.").finished is finished
+@pytest.mark.parametrize("finished", [True, False])
+def test_cluster_rewrap_is_finished_only_if_that_of_every_node_is(finished):
+    parts = [Rewrapped(1, 0, ()), Rewrapped(1, 0, (), finished=finished)]
+    assert total_rewrap(parts, "Done.").finished is finished
 
 
 async def test_kek_of_a_kept_former_key_store_is_neither_retirable_nor_destroyed(site, monkeypatch):

@@ -2,9 +2,10 @@
 
 from __future__ import annotations
 
+import socket
 from base64 import b64encode
 from collections.abc import Iterator
-from contextlib import contextmanager
+from contextlib import closing, contextmanager
 
 import pytest
 
@@ -261,6 +262,47 @@ def test_vault_key_version_that_still_exists_after_a_confirmed_trim_is_not_repor
         provider.destroy("rivven:v1")
 
 
+@pytest.mark.parametrize("body", [b"404 page not found", b"", {}, {"message": "no Route matched"}])
+def test_404_that_is_not_vaults_answer_for_a_missing_key_is_an_outage(
+    server: TransitServer, provider: VaultProvider, body: object
+) -> None:
+    wrapped = provider.wrap("", PLAIN, CONTEXT)
+    server.fault("/", 404, body)
+    for ask in (provider.destroy, provider.state, lambda _: provider.unwrap(wrapped, CONTEXT)):
+        with pytest.raises(ProviderUnavailable, match="404"):
+            ask(wrapped.key_id)
+
+
+def test_vault_lists_every_living_version_but_only_recent_destroyed_ones(
+    server: TransitServer, provider: VaultProvider
+) -> None:
+    server.keys["rivven"] = Key(latest=1_500, min_available=100)
+    assert provider.describe("")[0].key_id == "rivven:v100"
+    server.keys["rivven"].min_available = 1_500
+    assert len(provider.describe("")) == 1_000
+
+
+def test_vault_is_called_through_a_proxy_only_with_tls(
+    server: TransitServer, provider: VaultProvider, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    with socket.create_server(("127.0.0.1", 0)) as proxy:
+        proxy.setblocking(False)
+        for name in ("http_proxy", "https_proxy"):
+            monkeypatch.setenv(name, f"http://127.0.0.1:{proxy.getsockname()[1]}")
+        monkeypatch.setenv("no_proxy", "")
+        monkeypatch.delenv("NO_PROXY", raising=False)
+        assert provider.current_id("") == "rivven:v1"
+        with pytest.raises(BlockingIOError):
+            proxy.accept()
+
+        secure = VaultProvider(config(server.url.replace("http:", "https:"), timeout_secs=1))
+        with closing(secure), pytest.raises(ProviderUnavailable):
+            secure.current_id("")
+        with proxy.accept()[0] as tunnel:
+            sent = tunnel.recv(4096)
+        assert sent.startswith(b"CONNECT 127.0.0.1:") and ROOT_TOKEN.encode() not in sent
+
+
 def test_vault_rotation_request_is_sent_only_once(server: TransitServer, provider: VaultProvider) -> None:
     provider._settling._patience_s = 0.2  # A short `timeout_secs` would limit each request too.
     provider.current_id("")
@@ -364,9 +406,7 @@ def test_vault_not_found_shortly_after_a_change_is_no_proof_of_destruction(serve
         with pytest.raises(ProviderUnavailable, match="not known everywhere yet"):
             ask(old)
     clock.seconds += 601
-    for ask in (provider.state, provider.destroy):
-        with pytest.raises(KeyGone):
-            ask(old)
+    assert provider.destroy(old).complete
     provider.close()
 
 
@@ -378,6 +418,7 @@ def test_key_version_unknown_to_vault_is_not_reported_destroyed(server: TransitS
     for ask in (provider.state, provider.destroy):
         with pytest.raises(ProviderUnavailable, match="has no version 77"):
             ask("rivven:v77")
-        with pytest.raises(KeyGone):
-            ask("deleted:v1")
+    assert provider.destroy("deleted:v1").complete
+    with pytest.raises(KeyGone):
+        provider.state("deleted:v1")
     provider.close()

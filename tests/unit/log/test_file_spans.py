@@ -185,6 +185,24 @@ def test_files_held_open_for_sendfile_are_bounded_and_survive_cache_eviction_and
     assert type(first_part(logs[7])) is FileSpan
 
 
+@pytest.mark.parametrize("is_damaged", [False, True])
+def test_rest_of_a_sendfile_range_is_checked_when_it_is_read_into_memory(on_disk, sockets, is_damaged):
+    b, (ours, _) = on_disk(), sockets
+    stored = fill(b, size=200_000)
+    span = first_part(b.log)
+    sent = span.send(ours.fileno())
+    assert 0 < sent < len(stored)
+    if not is_damaged:
+        assert b.run(span.load()) == stored[sent:]
+        return
+    with open(path := path_of(b.log), "r+b") as file:
+        file.seek(len(stored) - 9)
+        file.write(b"!")
+    with pytest.raises(StorageFailed):
+        b.run(span.load())
+    assert f"{path}, position {len(stored) * 3 // 4}" in b.log.offline_reason
+
+
 def test_segment_file_shorter_than_expected_takes_its_log_offline(on_disk):
     b = on_disk()
     size = len(fill(b, size=70_000))

@@ -9,6 +9,7 @@ import pytest
 from rivven.protocol import primitives as p
 from rivven.protocol.exceptions import ProtocolError
 from rivven.protocol.schema import NULL_UUID
+from rivven_shared.varints import uvarint
 
 
 @pytest.mark.parametrize(
@@ -23,7 +24,7 @@ from rivven.protocol.schema import NULL_UUID
     ],
 )
 def test_unsigned_varints_round_trip(value: int, raw: bytes) -> None:
-    assert p.uvarint(value) == raw
+    assert uvarint(value) == raw
     assert p.read_uvarint(b"." + raw + b".", 1) == (value, 1 + len(raw))
 
 

@@ -3,8 +3,9 @@
 from kafka.partitioner.default import murmur2
 
 from rivven.records.batch import build_batch
-from rivven.records.cache_entries import EXPIRY_HEADER, cache_keys, digest_of, partition_of
+from rivven.records.cache_entries import EXPIRY_HEADER, cache_keys, digest_of
 from rivven.records.record import Record
+from rivven_shared.key_placement import partition_of
 
 
 def test_cache_keys_are_partitioned_by_murmur2_like_other_clients_do():

@@ -30,6 +30,10 @@ ORDER = (
         ("items.n = 5", "items.n = 3"),
         ("items.1.n = 5", "items.0.n = 5"),
         ("tags.0", "tags.2"),
+        ('"paid" = true', '"first name"'),
+        ("'a.b.c' ~ x", "'items[0]'"),
+        ("zip != 'war and peace'", "first name = Ada L"),
+        ("zip != https://example.com/?a=b", "$ref ~ <b>"),
     ],
 )
 def test_field_condition_holds_only_for_matching_json(holding, failing):
@@ -41,6 +45,26 @@ def test_field_condition_holds_only_for_matching_json(holding, failing):
 )
 def test_field_condition_does_not_match_a_value_of_another_shape_or_no_json(document):
     assert not FieldCondition("a > 1").holds(document)
+
+
+@pytest.mark.parametrize(
+    ("text", "remedy"),
+    [
+        ("status = paid and total > 100", "one condition"),
+        ("status = 'paid' OR status = 'sent'", "one condition"),
+        ("status=paid&&total>100", "one condition"),
+        ("status = paid, total > 100", "one condition"),
+        ("status: paid", "no operator"),
+        ('"status":"paid"', "no operator"),
+        ("status is paid", "no operator"),
+        ("status <> paid", "unknown operator"),
+        ("$.status = paid", "items.0.sku"),
+        ("items[0].n = 1", "items.0.sku"),
+    ],
+)
+def test_field_condition_in_another_syntax_is_refused_with_its_remedy(text, remedy):
+    with pytest.raises(ValueError, match=remedy):
+        FieldCondition(text)
 
 
 @pytest.mark.parametrize("text", [" ", "= 1", "a ="])

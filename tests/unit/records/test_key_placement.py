@@ -6,8 +6,9 @@ import pytest
 from kafka.partitioner.default import murmur2
 
 from rivven.records.batch import build_batch
-from rivven.records.key_placement import KeyEvidence, KeySample, sample_keys
+from rivven.records.key_placement import sample_keys
 from rivven.records.record import Record
+from rivven_shared.key_placement import KeyEvidence, KeySample
 
 PARTITIONS = 3
 KEYS = [b"customer-%d" % number for number in range(40)]

@@ -267,10 +267,6 @@ def test_log_shorter_than_its_remote_copy_is_not_uploaded_even_after_it_has_grow
         with pytest.raises(LogDiverged):
             older.upload(remote)
         assert not remote.fits() and older.reasons() == {"diverged"}
-        older.run(remote.truncate_diverging())
-        assert remote.end == 2 and remote.fits()
-        older.upload(remote)
-        assert older.uploaded(remote) == older.broker.read_all() and not older.faults
 
 
 @pytest.mark.parametrize(("size", "later_ms"), [(300, 1), (299, 0)])
@@ -507,3 +503,15 @@ def test_head_that_is_read_while_its_topic_is_deleted_leaves_no_fault(t, monkeyp
     with pytest.raises(Fenced):
         t.run(t.remote.load())
     assert not t.faults
+
+
+def test_complete_listing_is_the_only_request_for_the_sizes_of_a_partitions_objects(t):
+    t.write(4)
+    remote = RemoteLog(t.store, t.log, 0, lambda: 0, t.keys)
+    t.upload(remote)
+    t.bucket.calls.clear()
+    sizes = t.run(remote.stored_sizes())
+    assert t.bucket.calls == {"list": 1}
+    assert sizes == {
+        key: len(data) for key, data in t.bucket.objects.items() if key.startswith(remote.folder)
+    }

@@ -8,8 +8,10 @@ import random
 
 from rivven.records.batch import Record, build_batch, crc_matches, iterate_batches, read_records
 from rivven.rules.engine import RuleEngine
+from rivven.rules.masks import Growth
 from rivven.rules.outcomes import SchemasLacking
-from rivven.rules.rule import DataRule, RulePlan
+from rivven.rules.pattern_search import Inspector, Watches
+from rivven.rules.rule import DataRule, DetectPii, MaskField, RulePlan, TextPattern
 from rivven.schemas.schema import SchemaSource, format_of
 
 TOKEN_KEY = b"k" * 32
@@ -91,6 +93,22 @@ class Rules:
     def refusal(self, record):
         """Why a writer may not store the record, or None."""
         return next(iter(self.write(batch_of(record)).refusals), None)
+
+
+def word_inspector(word, replacement, *others):
+    """A walker's hook that replaces `word`, and then reports `replacement` and `others` to `words_seen`."""
+
+    def watches(config):
+        return Watches([DataRule("r", ("t",), config)], TOKEN_KEY, Growth())
+
+    mask = MaskField(patterns=(TextPattern(word, word),), mask_patterns={word: replacement})
+    detect = DetectPii(tuple(TextPattern(each, f"^{each}$") for each in (replacement, *others)))
+    return Inspector(watches(mask), watches(detect), keys=False)
+
+
+def words_seen(inspector):
+    """The field and the word of each report."""
+    return [(each.field, each.pattern) for each, count in inspector.found.items() for _ in range(count)]
 
 
 def matches(selector, path):

@@ -5,11 +5,11 @@ import time
 import tracemalloc
 
 import pytest
+import re2
 from msgspec import msgpack
 
 from rivven.errors import ErrorCode, RivvenError
 from rivven.features.data_rules import rule_engine_jobs
-from rivven.rules.patterns import Matcher
 from rivven.rules.payloads import CHECKED_JSON_BYTES_MAX
 from rivven.rules.rule import DataRule, MaskField, RulePlan, TextPattern, Validate
 from rivven.rules.walk_records import RECORD_HEADERS_MAX
@@ -112,14 +112,14 @@ def test_masked_read_withholds_only_the_record_with_too_many_headers():
 @pytest.fixture
 def run_job(monkeypatch):
     """Runs a worker's job, in which patterns never finish with a text that begins with `endless`."""
-    find = Matcher.find
+    match = re2.Set.Match
 
-    def finding(matcher, text):
+    def matching(patterns, text):
         while text.startswith(b"endless"):
             time.process_time()
-        return find(matcher, text)
+        return match(patterns, text)
 
-    monkeypatch.setattr(Matcher, "find", finding)
+    monkeypatch.setattr(re2.Set, "Match", matching)
     monkeypatch.setattr(rule_engine_jobs, "BATCH_SECONDS_MAX", 0.2)
     monkeypatch.setattr(rule_engine_jobs, "STEP_SECONDS", 0.1)
     monkeypatch.setattr(rule_engine_jobs, "_runners", {})

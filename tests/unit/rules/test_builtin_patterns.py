@@ -167,9 +167,10 @@ def test_pii_prefilter_on_raw_bytes_misses_nothing_that_a_pattern_matches():
             ]
             matches = [each for each in matches if form is forms[0] or form.check(each, 0, len(each))]
             assert matches
-            # In Avro and Protobuf any byte can stand before a text.
+            # In Avro and Protobuf any bytes can stand before a text: its length, and the previous field.
             for match in matches:
-                assert all(matcher.may_hold(byte + match) for byte in (b"", b"\xff", b"0", b"4", b"x")), match
+                for before in (b"", b"\xff", b"0", b"4", b"x", b"120", b"x9872"):
+                    assert matcher.may_hold(before + match), before + match
 
 
 def test_pii_detection_tells_a_version_from_an_ip_address_by_the_field_name():

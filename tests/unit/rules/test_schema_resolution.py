@@ -68,19 +68,19 @@ class Site:
         for each in self.registry.versions(subject):
             self.apply(SubjectVersion(subject, each.version, each.id, deleted=True))
 
-    def _run(self, config, work, record):
+    def _run(self, config, work, record, topic="t"):
         async def compile_schema(_job, *arguments):
             return schema_shape(*arguments)
 
         async def run():
-            plan = TopicPlan(0, self.image, "t", (DataRule("r", ("t",), config),), b"secret")
+            plan = TopicPlan(0, self.image, topic, (DataRule("r", (topic,), config),), b"secret")
             enforcer = Enforcer(self, SimpleNamespace(run=compile_schema), None, None)
             runner, supplies, unknown = PlanRunner(plan.encoded), [], []
             for _ in range(10):
                 state, value = runner.run(supplies + unknown, work, batch_of(record))
                 if state == "done":
                     return value
-                supplies = await enforcer._missing_schemas("t", plan, value, unknown, float("inf"))
+                supplies = await enforcer._missing_schemas(topic, plan, value, unknown, float("inf"))
             raise AssertionError("the engine keeps asking for schemas")
 
         return asyncio.run(run())
@@ -88,6 +88,10 @@ class Site:
     def read(self, config, record):
         """The value as a masked reader gets it, or None if it is withheld."""
         return next((each.value for each in records_of(self._run(config, "read", record)[0])), None)
+
+    def records(self, config, record, topic):
+        """What a masked reader gets of a record in a topic that the mask names."""
+        return [(each.key, each.value) for each in records_of(self._run(config, "read", record, topic)[0])]
 
     def refusals(self, config, record):
         return [each[-1] for each in self._run(config, "write", record)[1]]
@@ -322,3 +326,20 @@ def test_subject_in_another_context_crosses_a_bridge_with_the_mask_that_reads_it
     for config, expected in ((EMAIL, [":.a:t-value"]), (Validate(), [])):
         terms = topic_policy("t", (DataRule("r", ("t",), config),), site.registry, ())
         assert [version.subject for version, _ in terms.versions] == expected
+
+
+def test_mirrored_dead_letters_are_masked_by_the_schemas_of_their_origin(site):
+    value = prefixed(site.register("t-value", avro({"name": "email", **TAGGED})), ANN)
+    key = prefixed(site.register("t-key", avro({"name": "id", **TAGGED}, name="Key")), ANN)
+    terms = topic_policy("dlq.t", (DataRule("r", ("t",), PII),), site.registry, ())
+    assert terms.rules == (DataRule("r", ("dlq.t",), PII),)
+    target = Site()
+    for version, schema in terms.versions:
+        target.apply(schema)
+        target.apply(version)
+
+    [in_the_queue] = site.records(PII, (key, value, []), "t")
+    assert in_the_queue[0] != key and in_the_queue[1] == value[:5] + MASKED
+    for each in (site, target):
+        assert each.records(PII, (key, value, []), "dlq.t") == [in_the_queue]
+        assert each.records(PII, b'{"email": "ann"}', "dlq.t") == []

@@ -9,10 +9,10 @@ import pytest
 from rivven.records.batch import Record, build_batch
 from rivven.rules.engine import RuleEngine
 from rivven.rules.rule import DataRule, MaskField, RulePlan
-from rivven.rules.text_hook import TextHook
 from rivven.rules.walk_avro import EMPTY_ITEMS_MAX
 from rivven.rules.walker import NotUnderstood
 from tests.unit.rules.avro_values import read, shape_of, walk, walker, written
+from tests.unit.rules.harness import word_inspector, words_seen
 from tests.unit.schemas.avro_schemas import LIST, array, chain, decimal, enum, field, fixed, logical, record
 
 
@@ -121,24 +121,17 @@ def test_avro_masking_rewrites_sized_array_blocks_only_when_something_is_masked(
 
 
 def test_avro_masking_passes_unmasked_strings_bytes_and_map_keys_to_the_text_scanner():
-    class Hook(TextHook):
-        def __init__(self):
-            self.seen = []
-
-        def text(self, text, field):
-            self.seen.append((field, text))
-            return b"found" if text == b"pii" else None
-
     schema = record(
         field("a", "string"),
         field("b", {"type": "map", "values": ["null", "bytes"]}),
         field("c", fixed(3)),
         field("d", "string"),
     )
-    hook, value = Hook(), {"a": "pii", "b": {"pii": b"ok"}, "c": b"pii", "d": "pii"}
+    hook = word_inspector("pii", "found", "ok")
+    value = {"a": "pii", "b": {"pii": b"ok"}, "c": b"pii", "d": "pii"}
     shown = masked(schema, value, hook, fields=("d",))
     assert shown == {"a": "found", "b": {"found": b"ok"}, "c": b"\0\0\0", "d": "****"}
-    assert hook.seen == [("/a", b"pii"), ("/b/*", b"pii"), ("/b/*", b"ok"), ("/c", b"pii")]
+    assert words_seen(hook) == [("/a", "found"), ("/b/*", "found"), ("/b/*", "ok"), ("/c", "found")]
 
 
 @pytest.mark.parametrize(

@@ -8,12 +8,12 @@ from google.protobuf.message import DecodeError
 
 from rivven.rules.field_selection import Selection, Selector
 from rivven.rules.rule import MaskField
-from rivven.rules.text_hook import TextHook
 from rivven.rules.walk_protobuf import ProtobufWalker
 from rivven.rules.walker import NotUnderstood
 from rivven.schemas.protobuf.format import shape
 from rivven.schemas.schema import PROTOBUF, SchemaSource
 from tests.seeds import seeds
+from tests.unit.rules.harness import word_inspector, words_seen
 from tests.unit.rules.protobuf_values import INTEGERS, library
 
 SEEDS = seeds(4)
@@ -234,21 +234,15 @@ def test_unknown_protobuf_fields_and_any_contents_are_dropped_only_under_masks()
 
 
 def test_protobuf_masking_passes_unmasked_strings_to_the_text_scanner_and_adjusts_lengths():
-    seen = []
-
-    class Hook(TextHook):
-        def text(self, text, field):
-            seen.append((field, text))
-            return b"x" * 200 if text == b"hit" else None
-
     kind = library(PROTO3)
     message = kind(one_string="masked", one_bytes=b"hit", texts={"key": "value"}, any={"value": b"hit"})
     message.child.wrapped.value = "hit"
     payload = message.SerializeToString() + b"\xc2\x3e\3hit\xc2\x3e\4stay"
-    result = walked(walker(PROTO3, "one_string", masking=False), payload, hook=Hook())
-    hits = [(field, b"hit") for field in ("one_bytes", "wrapped", "value", "(unknown field)")]
-    assert sorted(seen) == sorted(
-        [*hits, ("texts", b"key"), ("texts", b"value"), ("(unknown field)", b"stay")]
+    hook = word_inspector("hit", "x" * 200, "key", "value", "stay", "masked", r"\*+")
+    result = walked(walker(PROTO3, "one_string", masking=False), payload, hook=hook)
+    hits = [(field, "x" * 200) for field in ("one_bytes", "wrapped", "value", "(unknown field)")]
+    assert sorted(words_seen(hook)) == sorted(
+        [*hits, ("texts", "key"), ("texts", "value"), ("(unknown field)", "stay")]
     )
     message.one_string, message.one_bytes, message.any.value = "****", b"x" * 200, b""
     message.child.wrapped.value = "x" * 200

@@ -96,3 +96,9 @@ def test_data_rule_change_that_masks_at_least_as_much_is_not_reported_as_unmaski
 def test_report_of_a_lifted_mask_shortens_long_field_lists_to_a_count():
     [found] = lifted(mask(fields=[f"f{number}" for number in range(1_000)]))
     assert "f7 and 992 more" in found.shows
+
+
+def test_dead_letter_topic_that_a_mask_on_read_covers_anyway_may_leave_its_list():
+    both = ["orders", "dlq.orders"]
+    assert not lifted(mask(topics=both), mask())
+    assert lifted(mask(topics=both, when="write"), mask(when="write"))

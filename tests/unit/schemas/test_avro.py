@@ -12,7 +12,7 @@ import fastavro
 import pytest
 
 from rivven.schemas.avro import format as avro
-from rivven.schemas.schema import InvalidSchema, InvalidValue
+from rivven.schemas.schema import NESTING_MAX, InvalidSchema, InvalidValue
 from tests.unit.schemas.avro_schemas import (
     LIST,
     array,
@@ -259,7 +259,22 @@ def test_value_that_does_not_fit_its_avro_schema_is_refused(value, reason):
     ("schema", "payload", "reason"),
     [
         (record(field("a", "string")), b"\xfe\xff\xff\xff\x0f", "the field a is cut off"),
+        (record(field("a", "string")), b"\1secret", "^the field a is cut off$"),
+        (record(field("a", "long")), b"\x80", "^the field a is cut off$"),
+        (
+            record(field("a", array(LIST)), name="S"),
+            b"\2\0\2\0\4",
+            "^the field a.next.next has an unknown branch$",
+        ),
+        (record(field("a", "string")), b"\x0esecret\xff", "^the field a is not UTF-8$"),
+        (["null", "int"], b"\1", "unknown branch"),
+        (enum("A"), b"\2", "unknown symbol"),
+        ("boolean", b"\2", "unknown boolean"),
+        ("int", b"\xff\xff\xff\xff\x10", "more than 32 bits"),
+        ("long", b"\x80" * 10 + b"\0", "more than 64 bits"),
         ("int", b"\0\0", "bytes follow"),
+        (array(record(field("a" * 1000, "null"))), b"\xd0\x0f\0", "too many fields and items"),
+        (array(enum("A" * 1000)), b"\xa0\x1f" + bytes(2001), "too many fields and items"),
         (array("null"), b"\xfe" + b"\xff" * 8 + b"\x01\0", "too many fields and items"),
         (LIST, b"\0\2" * 100, "levels of nesting"),
     ],
@@ -267,6 +282,16 @@ def test_value_that_does_not_fit_its_avro_schema_is_refused(value, reason):
 def test_hostile_avro_payload_is_refused(schema, payload, reason):
     with pytest.raises(InvalidValue, match=reason):
         avro.decode(source(schema), payload)
+
+
+def test_recursive_avro_value_is_decoded_up_to_the_limit_of_nesting():
+    value = None
+    for _ in range(NESTING_MAX):
+        value = {"value": 0, "next": value}
+    payload = avro.encode(source(LIST), value)
+    assert avro.decode(source(LIST), payload) == value
+    with pytest.raises(InvalidValue, match="levels of nesting"):
+        avro.decode(source(LIST), b"\0\2" + payload)
 
 
 def try_hostile_schemas():

@@ -19,8 +19,6 @@ LOST = {"problem": "missing", "key": "backup/0/keys-2", "topic": ""}
         (GOOD | {"excluded_topics": ["readings"]}, ["BACKUP_CURRENT", "BACKUP_OMITS_TOPICS"]),
         (GOOD | {"age_seconds": None, "damaged_objects": 1, "damage": [LOST]}, ["BACKUP_DAMAGED"]),
         ({"backup": True, "problem": "no answer"}, ["BACKUP_NOT_CURRENT"]),
-        ({"backup": True, "age_seconds": 5.0}, ["BACKUP_UNCHECKED"]),
-        (GOOD | {"checked_ms": None, "nodes_without_check": [2]}, ["BACKUP_UNCHECKED"]),
     ],
 )
 def test_backup_is_current_only_if_it_is_recent_checked_and_whole(status, codes):

@@ -94,6 +94,8 @@ def test_effect_names_both_values_with_their_units():
 
 def test_new_topic_is_suspect_only_if_it_deletes_within_minutes():
     assert "only 30 ms" in describe_creation("sales", {"retention.ms": "30"})[0].text
+    assert "without a unit" in describe_creation("sales", {"retention.ms": "3600"})[0].text
+    assert "without a unit" not in describe_creation("sales", {"retention.ms": "60000"})[0].text
     for settings in (
         {},
         {"retention.ms": "-1"},

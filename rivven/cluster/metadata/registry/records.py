@@ -85,8 +85,8 @@ class ContextCounted(Struct, frozen=True, omit_defaults=True):
     context: str
     id: int
     confirmed: tuple[int, ...] = ()
-    """Ids that mean the same schema here and at `source`. This is no field of the schema, which a bridge
-    sends on, and no event of its own, so that a single node can still go back to 0.6.0.
+    """Ids that mean the same schema here and at `source`. This is no field of the schema, because a bridge
+    sends those on.
     """
     source: str = ""
 

@@ -101,7 +101,7 @@ class SchemaListing(Struct, frozen=True, omit_defaults=True):
     """
     settings: tuple[SubjectSettings, ...] | None = None
     """Those of the registry, and of the contexts and subjects that the bridge may know. None if the source
-    tells neither these nor its deletions, as before 0.8.0.
+    tells neither these nor its deletions.
     """
 
 

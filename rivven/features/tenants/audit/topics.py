@@ -45,7 +45,7 @@ class LinesPage(Struct, frozen=True, array_like=True):
     start: int
     end: int
     stored_bytes: int = 0
-    """The size of the topic. A leader of 0.5.0 or older sends neither this nor `since_offset`."""
+    """The size of the topic."""
     since_offset: int = 0
     """No line before this offset was appended at `ReadLines.since_ms` or later."""
 

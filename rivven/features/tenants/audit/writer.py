@@ -51,9 +51,7 @@ from rivven.identity.session_audit import oldest_connection_times
 _log = logging.getLogger("rivven.audit")
 
 TOPIC_CONFIGS = {"cleanup.policy": "delete", **Tenant("").trail_limits, "segment.bytes": str(32 << 20)}
-"""The settings of a new audit topic. The controller replaces the retention by the tenant's own limits, unless
-the controller runs an older version.
-"""
+"""The settings of a new audit topic. The controller replaces the retention by the tenant's own limits."""
 
 TENANT_EVENTS_MAX = 5_000
 """Limit (Admin API): events queued for one tenant's audit trail. Refusal: further events are only counted."""
@@ -125,7 +123,7 @@ class TenantTrails:
         self._stopping = False
         self._unsent_file = UnsentFile(s.storage.files, str(s.config.data_dir), s.storage.secrets)
         s.trail.tenants = self
-        # Session ids have sixteen digits, because the CLI of earlier releases parses them as numbers.
+        # Session ids have sixteen digits, which keeps them valid as numbers.
         s.sessions.drawn_id = lambda: str(10**15 + int.from_bytes(os.urandom(8)) % (9 * 10**15))
         s.tasks.spawn(self._run_count_periods(), "counts of tenants' decisions")
         s.on_stop(Stage.NOTICE, self._lift_queue_limits)

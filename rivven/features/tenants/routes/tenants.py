@@ -156,7 +156,7 @@ class TenantRoutes:
             regions=self._validate_regions(call, body.regions, body.name),
             **body.model_dump(include={"audit_days", "audit_bytes"}, exclude_none=True),
         )
-        # Validate first: hashing a password takes a second, and an older controller must not get the command.
+        # Validate first: hashing a password takes a second.
         image.realms.decide(CreateTenant(tenant), image, call.now_ms)
         if self._services.keys is not None:
             tenant = replace(tenant, key=await self._feature.runtime.new_tenant_key_name(body.name, body.key))
@@ -227,7 +227,7 @@ class TenantRoutes:
         )
 
     def _validate_regions(self, call: AdminRequest, regions: list[str], name: str) -> tuple[str, ...]:
-        """Validates the tenant's regions early, since an older controller would not know the command."""
+        """Validates the tenant's regions early."""
         try:
             return checked_regions(regions, self._metadata.image, f"tenant {name}")
         except RivvenError as error:

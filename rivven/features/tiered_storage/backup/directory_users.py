@@ -1,7 +1,7 @@
 """Carries the ids and suspensions of the password provider's users in a backup's metadata snapshot.
 
 The metadata still has a leaver's roles and tokens, so a restore without these would give them to a namesake.
-They are an optional member of the first record, because 0.8.0 refuses a record of an unknown kind.
+They are an optional member of the first record.
 """
 
 from __future__ import annotations

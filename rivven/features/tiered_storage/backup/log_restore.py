@@ -1,4 +1,4 @@
-"""Rebuilds a partition's local log from its objects in the bucket, during a restore.
+"""Rebuilds a partition's local log from its objects in the bucket, for a restore or `compacted_download`.
 
 A partition is either downloaded (`Download`), or gets an empty log that begins at the remote end
 (`start_log_at_remote_end`). The backup of each partition ends at its own moment, so batches are appended to
@@ -7,7 +7,7 @@ it: the markers that its transactions lack (`SplitTransactions`), and then the c
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Awaitable, Callable, Iterable, Iterator
 
 from rivven.cluster.tiering.replica_bootstrap import snapshot_saver
 from rivven.log.directory import LogDirectory
@@ -66,14 +66,19 @@ class SplitTransactions:
         ]
 
 
-async def _append_new(log: PartitionLog, batches: Iterable[bytearray], epoch: int, now_ms: int) -> None:
+async def append_new(
+    log: PartitionLog, batches: Iterable[bytearray], epoch: int, now_ms: int, *, internal: bool = False
+) -> None:
+    """Durably appends batches that have no offsets yet. `internal` ones may use a nearly full disk."""
     for batch in batches:
         patch_offset_and_epoch(batch, log.log_end_offset, epoch)
-        await log.replica_writer.append_replica(memoryview(batch), log.log_end_offset, now_ms)
+        await log.replica_writer.append_replica(
+            memoryview(batch), log.log_end_offset, now_ms, internal=internal
+        )
     await log.writer.flush()
 
 
-def _empty_batch(offset: int, now_ms: int) -> bytearray:
+def empty_batch(offset: int, now_ms: int) -> bytearray:
     model = parse_header(build_batch([Record(offset, now_ms, None, None)]))
     return assemble_batch(model._replace(record_count=0), b"")
 
@@ -85,7 +90,7 @@ async def gap_filler_batch(archive: ManifestReader) -> list[bytearray]:
     async for piece in archive.pieces(archive.end - 1):
         blocks = (await archive.footer(piece)).blocks
         if not blocks or blocks[-1].end_offset < archive.end:
-            return [_empty_batch(archive.end, archive.store.clock.now_ms())]
+            return [empty_batch(archive.end, archive.store.clock.now_ms())]
     return []
 
 
@@ -101,7 +106,7 @@ async def start_log_at_remote_end(
     prepare = snapshot_saver(RemoteStart(archive.start, era), archive.end, None)
     epochs = LeaderEpochs([*archive.head.epochs, (epoch, archive.end)])
     log = await directory.renew(log, archive.end, epochs, prepare if archive.start < archive.end else None)
-    await _append_new(log, appended, epoch, archive.store.clock.now_ms())
+    await append_new(log, appended, epoch, archive.store.clock.now_ms())
 
 
 async def start_empty_log(
@@ -110,7 +115,7 @@ async def start_empty_log(
     """Starts the local log of a partition that has nothing in the bucket."""
     log = await directory.renew(log, 0, LeaderEpochs([(epoch, 0)]))
     if appended:
-        await _append_new(log, appended, epoch, now_ms)
+        await append_new(log, appended, epoch, now_ms)
 
 
 def batches_of(archive: ManifestReader, piece: Piece, data: memoryview) -> Iterator[bytearray]:
@@ -124,18 +129,21 @@ def batches_of(archive: ManifestReader, piece: Piece, data: memoryview) -> Itera
 
 
 class Download:
-    """Downloads a partition from offset `start` on into a local log. The methods raise RivvenError."""
+    """Downloads a partition from offset `start` on into a local log. The methods raise RivvenError.
+
+    `renew` replaces `log` by an empty log with the given start and leader epochs, and returns that.
+    """
 
     def __init__(
         self,
-        directory: LogDirectory,
+        renew: Callable[[int, LeaderEpochs], Awaitable[PartitionLog]],
         log: PartitionLog,
         archive: ManifestReader,
         start: int,
         on_piece: Callable[[int], None],
     ) -> None:
         self._on_piece = on_piece
-        self._directory = directory
+        self._renew = renew
         self._log = log
         self._archive = archive
         self._start = start
@@ -147,6 +155,12 @@ class Download:
         `appended`, and starts the leader epoch `epoch`. With `resume`, it keeps what an interrupted run with
         the same arguments has written.
         """
+        await self.copy(resume=resume)
+        written = self._log.log_end_offset - self._archive.end  # Each appended batch has one offset.
+        await self._finish(epoch, appended[written:])
+
+    async def copy(self, *, resume: bool) -> None:
+        """Makes the local log end at the remote end, with all uploaded batches. `resume` is as in `run`."""
         archive, log = self._archive, self._log
         kept_end = 0
         if resume and log.online and log.log_start_offset <= self._start < log.log_end_offset:
@@ -160,7 +174,8 @@ class Download:
             self._on_piece(piece.size)
         if not self._begun:
             await self._create_log(self._start)
-        await self._finish(epoch, appended[max(0, kept_end - archive.end) :])  # Each has one offset.
+        if self._log.log_end_offset < archive.end:  # Compaction or erasure has removed the last batches.
+            await self._append(empty_batch(archive.end - 1, self._now_ms()))
 
     async def _copy(self, piece: Piece) -> None:
         start = self._start
@@ -178,7 +193,7 @@ class Download:
         known = [entry for entry in epochs if entry[1] <= offset] or [
             (epoch, offset) for epoch, _ in epochs[:1]
         ]
-        self._log, self._begun = await self._directory.renew(self._log, offset, LeaderEpochs(known)), True
+        self._log, self._begun = await self._renew(offset, LeaderEpochs(known)), True
 
     async def _append(self, batch: bytearray) -> None:
         end, epochs = self._log.log_end_offset, self._archive.head.epochs
@@ -186,9 +201,7 @@ class Download:
 
     async def _finish(self, epoch: int, appended: list[bytearray]) -> None:
         log, now_ms = self._log, self._now_ms()
-        if log.log_end_offset < self._archive.end:  # Compaction or erasure has removed the last batches.
-            await self._append(_empty_batch(self._archive.end - 1, now_ms))
-        await _append_new(log, appended, epoch, now_ms)
+        await append_new(log, appended, epoch, now_ms)
         log.begin_epoch(epoch, log.log_end_offset)
         await log.writer.flush()
         log.high_watermark = lambda: log.log_end_offset  # Uploaded records are committed.

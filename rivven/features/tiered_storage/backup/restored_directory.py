@@ -331,7 +331,9 @@ async def _restore_logs(
         appended = await restoration.markers_of(topic.topic_id, archive) + corrections
         if downloads.includes(topic, archive):
             start = restoration.start_of(topic.topic_id, index)
-            download = log_restore.Download(directory, log, archive, start, downloads.advance)
+            download = log_restore.Download(
+                partial(directory.renew, log), log, archive, start, downloads.advance
+            )
             try:
                 # Corrections come in no fixed order, so it is unknown which ones an interrupted run wrote.
                 await download.run(epoch, appended, resume=not corrections)

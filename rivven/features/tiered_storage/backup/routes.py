@@ -88,7 +88,7 @@ class RemoteStatus(BaseModel):
         description="Every partition was checked since this time. Null while one is not checked yet.",
     )
     nodes_without_check: list[int] = Field(
-        default=[], description="Those of 0.6.0 or earlier. Nobody checks the partitions that they lead."
+        default=[], description="Those whose last heartbeat in the bucket has no result of a check."
     )
     interval_seconds: float | None = Field(default=None, description="storage.remote.backup_interval.")
     damaged_objects: int = Field(default=0, description="A restore would fail unless this is 0.")

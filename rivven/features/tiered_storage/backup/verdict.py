@@ -3,9 +3,9 @@
 Each node checks the partitions that it leads (`regular_check`), and puts the result into its heartbeat. So
 every node, and a status without any node, comes to the same verdict.
 
-A partition is *unchecked* until its present leader has checked it, which a node of 0.6.0 never does. The
-verdict then has no time of a check, and the findings of former leaders go on counting. The backup stays good
-without those, or each election would raise the alert.
+A partition is *unchecked* until its present leader has checked it. The verdict then has no time of a
+check, and the findings of former leaders go on counting. The backup stays good without those, or each
+election would raise the alert.
 """
 
 from __future__ import annotations

@@ -85,7 +85,7 @@ class DenialsAnswer(BaseModel):
 
     items: list[DenialInfo]
     complete: bool = Field(description="False if older denials are left out.")
-    silent_nodes: list[int] = Field(description="Nodes that do not answer, or run an older version.")
+    silent_nodes: list[int] = Field(description="Nodes that do not answer.")
 
 
 class DenialRoutes:

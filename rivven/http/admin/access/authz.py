@@ -50,6 +50,7 @@ from rivven.identity.tokens.token_authentication import in_ranges
 from rivven.protocol.namespaces import tenant_of
 from rivven.rights.authorizer import Action, Decision, Subject, Verdict, canonical_host
 from rivven.rights.explain import Account, Effect, Explainer, parse_question
+from rivven.rights.rbac import SCOPE_ENTRIES_MAX
 from rivven.rights.request_access import Access
 from rivven.text import is_address, token_id_in
 from rivven.types import CLUSTER_NAME, WILDCARD, Operation, Principal, ResourceType
@@ -100,6 +101,11 @@ class ExplainQuery(_Query):
     mechanism: str = Field(default="", max_length=100, description="How it logged in, for policies.")
     client_id: str = Field(default="", max_length=300, description="What the client says of itself.")
     token_id: str = Field(default="", max_length=100, description="An API token, instead of a principal.")
+    scope: list[str] = Field(
+        default=[],
+        max_length=SCOPE_ENTRIES_MAX,
+        description="The scope of the token that the request would carry, as a denial or audit event has it.",
+    )
 
 
 class WhoCanQuery(_Query):
@@ -304,6 +310,10 @@ class AuthzRoutes:
         if query.address:
             changed["host"] = query.address
         subject = replace(subject, **changed) if changed else subject
+        if scope := tuple(query.scope):
+            if _scope_reveals_rights(scope, subject, explainer):
+                call.require(Operation.DESCRIBE, ResourceType.CLUSTER)
+            subject = replace(subject, scope=scope)
         accounts = [explainer.explain(subject, action, anywhere=not query.address) for action in actions]
         return ExplainAnswer(
             realm=call.chosen,
@@ -642,6 +652,16 @@ def explanation_for_caller(call: AdminRequest, explainer: Explainer, account: Ac
         NextInfo(purpose=purpose, **_decision_fields(each, roles)) for purpose, each in account.following
     ]
     return OperationInfo(next=following, **_decision_fields(account, roles))
+
+
+def _scope_reveals_rights(scope: tuple[str, ...], subject: Subject, explainer: Explainer) -> bool:
+    """Whether an explanation under this scope would show permissions that are not the subject's: those of a
+    token's owner, or of a role that the subject does not hold.
+    """
+    if subject.scope is not None:
+        return subject.scope != scope
+    held = {f"role:{role}" for role in explainer.roles_of(subject)}
+    return any(entry.startswith("role:") and entry not in held for entry in scope)
 
 
 def _decision_fields(account: Account, with_roles: bool) -> dict[str, Any]:

@@ -17,7 +17,7 @@ class ClearedRefusals(BaseModel):
 
     cleared: int = Field(description="The refused passwords that were forgotten, summed over the nodes.")
     nodes: list[int] = Field(description="The nodes that now remember none for this name.")
-    silent_nodes: list[int] = Field(description="The nodes that did not answer, or run an older version.")
+    silent_nodes: list[int] = Field(description="The nodes that did not answer.")
 
 
 def routes(services: AdminServices) -> list[AnyRoute]:

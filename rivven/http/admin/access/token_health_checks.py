@@ -24,7 +24,7 @@ TOKEN_ESCAPES_DENIALS: Final = FindingCode(
     "tokens",
     "A policy, or a Deny rule for a group or role, may not apply to an API token, because the groups of the"
     " token's owner, a user of an external identity provider or directory, are unknown.",
-    "let the owner log in once (in a cluster, after `rivven cluster upgrade`), or revoke the token",
+    "let the owner log in once, or revoke the token",
 )
 
 

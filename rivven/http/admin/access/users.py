@@ -10,6 +10,7 @@ login would count as a failure.
 from __future__ import annotations
 
 import hmac
+from bisect import bisect_right
 from collections.abc import Callable, Sequence
 from functools import partial
 from typing import TYPE_CHECKING, Annotated, Literal
@@ -173,8 +174,10 @@ class UserRoutes:
 
     async def listing(self, call: AdminRequest[object, PageQuery]) -> Listing[UserInfo]:
         """List the users."""
+        names = self._users.names()
+        start = bisect_right(names, call.query.after)
         return page(
-            self._users.names(),
+            names[start : start + call.query.limit + 1],  # The one beyond tells `page` that more follow.
             lambda name: name,
             lambda name: self._user_info(self._require_user(name)),
             call.query,

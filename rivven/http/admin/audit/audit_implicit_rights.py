@@ -17,6 +17,7 @@ from typing import Literal, NamedTuple
 
 from rivven.api.realm_security import Realm
 from rivven.cluster.metadata.acls import Acls
+from rivven.cluster.metadata.data_rules import masks_on_read
 from rivven.cluster.metadata.group_configs import DEAD_LETTER_COPY, DEAD_LETTER_TOPIC, GroupConfigs
 from rivven.cluster.metadata.interfaces import Image
 from rivven.cluster.metadata.roles import Roles
@@ -209,7 +210,7 @@ class NeedSurvey:
             if prefix_of(name) != surveyed.prefix:
                 continue
             for rule in self._image.rules_covering(name):
-                if isinstance(rule.config, MaskField) and rule.config.when == "read":
+                if masks_on_read(rule):
                     lift = _grants_on_resource(ResourceType.RULE, rule.name, Operation.UNMASK)
                     read = _grants_on_resource(
                         ResourceType.TOPIC, strip_namespace_prefix(name), Operation.READ

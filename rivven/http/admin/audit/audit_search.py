@@ -320,7 +320,7 @@ async def _search_trail(
         newest = -1 if last is None else last["offset" if tenant else "sequence"]
     page = await page_before("" if query.cursor == NEWEST else query.cursor, query.limit)
     items = page.items
-    # A client without a cursor, such as that of 0.5.0, takes the answer for all since that time.
+    # A client without a cursor takes the answer for all since that time.
     loop = asyncio.get_running_loop()
     deadline = loop.time() + UNPAGED_SECONDS
     while not query.cursor and wanted.since and page.next and len(items) < query.limit:
@@ -328,7 +328,7 @@ async def _search_trail(
             raise InvalidRequest(
                 f"the audit search ran out of time, and has looked only back to {page.searched_to}:"
                 " name a later time, search the audit "
-                "files, or use a client of 0.6.0 or later, which follows the cursor"
+                "files, or follow the cursor"
             )
         page = await page_before(page.next, query.limit - len(items))
         items = items + page.items

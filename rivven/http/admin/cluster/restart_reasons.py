@@ -1,7 +1,6 @@
 """Leaves out of the reasons against a restart what their reader may not see.
 
-A node's reasons are those of its log, and name whatever is affected. They are judged by their text, because
-a node of 0.7.0 sends nothing else.
+A node's reasons are those of its log, and name whatever is affected. They are judged by their text.
 """
 
 from __future__ import annotations

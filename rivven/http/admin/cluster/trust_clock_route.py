@@ -48,7 +48,7 @@ def routes(services: AdminServices) -> list[AnyRoute]:
         try:
             now_ms = (await questions.ask(chosen, TrustClock(None))).clock_ms
         except RivvenError:
-            raise Problem(503, f"node {chosen} does not answer, or runs an older version") from None
+            raise Problem(503, f"node {chosen} does not answer") from None
         told = await questions.ask_all(TrustClock(None if call.body.dry_run else now_ms), try_down=True)
         nodes = [
             NodeClock(id=key, clock_ms=own.clock_ms, doubt=own.doubt) for key, own in told.answers.items()

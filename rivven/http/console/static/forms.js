@@ -5,8 +5,9 @@ import { zoneName } from "./format.js";
 
 export const ACTIONS = ["consume", "produce", "join", "describe", "create", "delete", "alter", "admin"];
 
-export function field(label, name, { hint, rows, ...given } = {}) {
-  const attributes = { name, autocomplete: "off", autocapitalize: "off", spellcheck: "false", ...given };
+// The text of an `exact` field keeps the spaces at its ends.
+export function field(label, name, { hint, rows, exact, ...given } = {}) {
+  const attributes = { name, "data-exact": exact, autocomplete: "off", autocapitalize: "off", spellcheck: "false", ...given };
   const input = rows ? h("textarea", { ...attributes, rows }, given.value) : h("input", attributes);
   const zone = given.type === "datetime-local" && ` (${zoneName()})`;
   return h("label", {}, h("span", {}, label, zone), input, detail(hint));
@@ -21,9 +22,17 @@ export function choice(label, name, options, chosen) {
 export const actionChoice = (chosen, ...more) => choice("Action", "action", [...new Set([...ACTIONS, ...more, chosen ?? ACTIONS[0]])], chosen);
 export const checkbox = (label, name, checked) => h("label.check", {}, h("input", { type: "checkbox", name, checked: !!checked }), label);
 export const submit = (text, style = "primary") => h(`button.${style}`, { type: "submit" }, text);
-export const valuesOf = (form) => Object.fromEntries(new FormData(form));
 export const nodeChoice = ({ me, query }) => me.nodes.length > 1 && choice("Node", "node", me.nodes, query.node ?? me.node);
-export const searchField = ({ query }, placeholder) => field("Search", "text", { type: "search", placeholder, value: query.text });
+export const searchField = ({ query }, placeholder, exact) => field("Search", "text", { type: "search", placeholder, exact, value: query.text });
+
+// A typed or pasted name loses the spaces at its ends. One that the page has filled in may really have them.
+export const trimmed = ({ value, defaultValue }) => (value === defaultValue ? value : value.trim());
+
+// Passwords, text areas and choices stay as they are.
+export function valuesOf(form) {
+  const names = [...form.elements].filter((each) => ["text", "search"].includes(each.type) && each.matches(":enabled:not([data-exact])"));
+  return Object.fromEntries([...new FormData(form), ...names.map((input) => [input.name, trimmed(input)])]);
+}
 
 // A field that is not shown is neither checked nor sent.
 export function showField(label, shown) {
@@ -75,10 +84,12 @@ export function show(title, ...content) {
 }
 
 // It stays open when the session ends, which a new password of one's own causes.
-export function showSecret(title, secret, note) {
+export function showSecrets(title, content, width = "") {
   const warning = h("p", {}, "Copy it now. It is not stored and cannot be shown again.");
-  return dialog("secret", title, (close) => [warning, copyable(secret), note, h("footer", {}, button("Done", close, "primary"))]);
+  return dialog(`secret.${width}`, title, (close) => [warning, content, h("footer", {}, button("Done", close, "primary"))]);
 }
+
+export const showSecret = (title, secret) => showSecrets(title, copyable(secret));
 
 // Asks before `action` runs. The promise has its result or true, and undefined if it was cancelled.
 // The dialog stays open if the result is false. `other` is a further button.

@@ -62,12 +62,13 @@ export function list(load, columns, empty, page) {
     const order = page && { sort: page.query.sort, ascending: page.query.ascending };
     const { items, next, total, above } = await load({ after: before.at(-1), limit: PAGE_ROWS, ...order });
     const first = before.length * PAGE_ROWS;
-    const place = total ? `${count(first + 1)}–${count(first + items.length)} of ${count(total)}` : `Page ${before.length + 1}`;
+    const place = total && items.length ? `${count(first + 1)}–${count(first + items.length)} of ${count(total)}` : `Page ${before.length + 1}`;
     const buttons = [
       before.length > 0 && button("Previous", () => turnTo(before.slice(0, -1))),
       next != null && button("Next", () => turnTo([...before, next])),
     ];
-    const none = next == null ? empty : "No matches so far. Click Next to continue the search.";
+    const atEnd = before.length ? "The list has ended before this page. Click Previous to go back." : empty;
+    const none = next == null ? atEnd : "No matches so far. Click Next to continue the search.";
     const drawn = table(columns, items, none);
     if (page) sortBy(drawn, columns, page, element.restart);
     return [above, drawn, buttons.some(Boolean) && h("div.pager", {}, muted(place), buttons)];

@@ -134,6 +134,7 @@ NO_GUARDS = {
     "names.owns(stored) and not (topic.internal": "It keeps imports out of what a bridge may miss.",
     "filter(names.owns, groups)": "It keeps tenants' groups out of what a bridge of the root may miss.",
     "context.call.owns(group) and ": "It keeps tenants out of the gauge. The wall is asked about a reader.",
+    "call.owns(wait.group_id)": "It keeps tenants out of the gauge. The wall is asked about a reader.",
     "own = stored in topics and call.owns(stored)": "It spares an importer a false warning about its alias.",
 }
 """Lines that ask about an owner, but that no isolation depends on alone."""

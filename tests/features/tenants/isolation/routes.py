@@ -203,6 +203,12 @@ def comparable(value):
         if value.keys() in ({"records", "cursor"}, {"error_code", "message", "cursor"}):
             cursor = decode_cursor(value["cursor"])._replace(topic_id=None, valid_ms=0)
             value = value | {"cursor": repr(cursor)}
+        if isinstance(value.get("healthy"), bool) and "findings" in value:
+            # The parties' transforms have no runner, which becomes a finding at some time during a sweep.
+            kept = [each for each in value["findings"] if each["code"] != "TRANSFORM_WITHOUT_RUNNER"]
+            value = value | {"findings": kept, "healthy": not any(each["unhealthy"] for each in kept)}
+        if isinstance(reason := value.get("reason"), str):  # A transform's description says the same.
+            value = value | {"reason": reason.removeprefix("no runner is working on it").removeprefix("; ")}
         if value.get("code") in _TIMED_FINDINGS:
             value = value | {"text": None}
         if any(each.startswith(_TOLD_TO_THE_OPERATOR) for each in value.get("left_out") or ()):

@@ -34,3 +34,17 @@ async def test_start_notices_a_change_of_the_last_line_whose_hash_was_stored(tmp
     await second.close()
     actions = [json.loads(line)["action"] for line in log.read_bytes().splitlines()]
     assert ("truncated" in actions) == (change != "none")
+
+
+async def test_single_node_stores_no_origin_of_its_trail(tmp_path):
+    commands = []
+
+    async def submit(command):
+        commands.append(command)
+
+    auditing = made(config(tmp_path))
+    await auditing.start()
+    auditing.ready({"name": "alone"})
+    await auditing.store_head(SimpleNamespace(image=MetadataImage(), node_id=1, submit=submit))
+    await auditing.close()
+    assert [command.since_ms for command in commands] == [0]

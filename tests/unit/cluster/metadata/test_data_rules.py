@@ -32,6 +32,20 @@ def test_data_rules_cover_names_and_prefixes_in_order_and_never_internal_topics(
     assert found == ["abc", "acd", "c", "", ""]
 
 
+def test_only_masks_on_read_cover_the_dead_letters_of_their_topics():
+    image = MetadataImage()
+    on_read, on_write = MaskField(fields=("x",)), MaskField(when="write", fields=("x",))
+    masks = (
+        DataRule("r", ("pay",), on_read),
+        DataRule("p", ("pa*",), on_read),
+        DataRule("w", ("pay",), on_write),
+    )
+    put(image, *masks, rule("v", "pay"))
+    topics = "pay", "dlq.pay", "dlq.dlq.pay", "dlq.pan", "dlq.mails", "dlq-pay"
+    found = ["".join(each.name for each in image.rules_covering(topic)) for topic in topics]
+    assert found == ["rpwv", "rp", "rp", "p", "", ""]
+
+
 def test_data_rule_change_must_follow_the_current_revision_unless_it_changes_nothing():
     image = MetadataImage()
     assert [put(image, rule("a", "t"), after=0) for _ in range(2)] == [1, 1]

@@ -8,7 +8,7 @@ import pytest
 from msgspec.structs import replace
 
 from rivven.cluster.metadata.commands import DeleteTopic, RestoreTopic
-from rivven.cluster.metadata.data_rules import DataRules
+from rivven.cluster.metadata.data_rules import DataRules, PutDataRules
 from rivven.cluster.metadata.mirrors import inherited_rules
 from rivven.cluster.metadata.mirrors.bridges import CreateBridge, DeleteBridge
 from rivven.cluster.metadata.mirrors.inherited_rules import CopiedSchemas, Inheritances, Inherited
@@ -34,6 +34,16 @@ DIGEST = "d" * 64
 VERSION, SCHEMA = SubjectVersion("orders-value", 1, 7), StoredSchema("", 7, UUID(int=7), DIGEST, "AVRO", "1")
 CARDS = DataRule("cards", ("orders",), MaskField(fields=("card",)))
 REALM, STORED = "acme/default", "@acme/default.2/orders"
+
+
+def test_inherited_mask_on_read_covers_the_mirrors_dead_letters_once(machine):
+    run(machine, CreateBridge(WEST))
+    follow(machine, orders=SourceTopic(THEIRS, 1))
+    on_write = replace(CARDS, name="stored", config=MaskField(when="write", fields=("card",)))
+    run(machine, Inherited(machine.image.topics["orders"].topic_id, rules=(CARDS, on_write)))
+    assert machine.image.rules_covering("dlq.orders") == (CARDS,)
+    run(machine, PutDataRules((CARDS,), "user:ann", 0))
+    assert machine.image.rules_covering("dlq.orders") == (CARDS,)
 
 
 def test_total_size_of_rules_and_schemas_that_mirrors_inherit_is_bounded(machine, monkeypatch):
@@ -156,6 +166,6 @@ def test_masks_of_a_transforms_input_include_those_inherited_by_a_mirror(machine
     run(machine, CreateBridge(replace(WEST, realm=REALM)))
     follow(machine, orders=SourceTopic(THEIRS, 1))
     run(machine, Inherited(machine.image.topics[STORED].topic_id, REALM, rules=(CARDS,)))
-    metadata = SimpleNamespace(image=machine.image.realms.images[REALM])
-    rights = SimpleNamespace(metadata=metadata, realm=REALM)
-    assert [*TransformRights.masks(rights, "orders").values()] == ["cards"]
+    metadata = SimpleNamespace(image=machine.image)
+    rights = TransformRights(REALM, metadata, chain=None, roles=None, tokens=None, authentication=None)
+    assert [mask.name for mask in rights.own_masks("orders")] == ["cards"]

@@ -38,7 +38,7 @@ async def test_unpaginated_audit_search_returns_all_events_back_to_the_requested
 
 async def test_unpaginated_audit_search_fails_when_it_exceeds_its_time_limit(search, monkeypatch) -> None:
     monkeypatch.setattr(audit, "UNPAGED_SECONDS", -1.0)
-    with pytest.raises(InvalidRequest, match=r"has looked only back to 2026-.*client of 0\.6\.0"):
+    with pytest.raises(InvalidRequest, match=r"has looked only back to 2026-.*follow the cursor"):
         await search()
     page = await search(audit.NEWEST)
     assert page.items == [] and page.next and page.searched_to

@@ -100,6 +100,9 @@ class World:
     def kek_ids(self, besides: UUID | None = None) -> set[str]:
         return {kek for owner, keks in self.wrapped.items() if owner != besides for kek in keks}
 
+    def is_overdue(self, key_id: str, now_ms: int) -> bool:
+        return False
+
     async def provider_of(self, erasure_id: str) -> World:
         return self
 
@@ -152,7 +155,8 @@ class World:
         raise AssertionError("shredding opens nothing itself")
 
     def state(self, key_id: str) -> KekState:
-        raise AssertionError("what is pending is somebody else's to follow")
+        assert self.keks[key_id] == "gone", "what is pending is somebody else's to follow"
+        return "destroyed"
 
     def describe(self, key: str) -> list[KekInfo]:
         raise AssertionError("shredding knows the old keys from its record")
@@ -386,6 +390,21 @@ async def test_shredding_issues_no_certificate_if_the_provider_gives_no_date_for
     world.destroy = lambda key_id: Destruction(False, None)  # type: ignore[method-assign]
     with pytest.raises(StorageFailed, match="does not report when"):
         await world.whole()
+    assert not world.certificates
+
+
+async def test_shredding_issues_no_certificate_for_a_kek_that_the_provider_merely_does_not_find() -> None:
+    world = World()
+
+    def not_found(key_id: str) -> Any:
+        raise KeyGone("no such key")
+
+    world.destroy = world.state = not_found  # type: ignore[method-assign]
+    with pytest.raises(KeyGone):
+        await world.whole()
+    world.state = lambda key_id: "enabled"  # type: ignore[method-assign]
+    with pytest.raises(StorageFailed, match="does not confirm"):
+        await world.process().finish()
     assert not world.certificates
 
 

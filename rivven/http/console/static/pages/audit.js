@@ -9,13 +9,15 @@ import { principalOf } from "./rights.js";
 // The type of every change has an underscore, as in topic_create.
 const TYPES = [["", "Changes and denials"], ["*", "All"], ["*_*", "Changes"], ["authentication", "Authentication"], ["authorization", "Authorization"], ["session", "Closed sessions"]];
 const TONES = { success: "good", allowed: "good", denied: "bad", failure: "bad", intent: "" };
+const FINDINGS_MAX = 100; // The broker reports no more.
 
 async function verification(node, ofTenant) {
   const report = await get("/audit/verification", { node });
   const [trail, newest] = ofTenant ? ["The tenant's trail", "The newest lines"] : [`The trail of node ${node}`, `The newest files of node ${node}`];
   if (report.findings.length) {
     const columns = [["Finding", (found) => found.reason], ["File", (found) => code(found.file)], ["Line", (found) => found.line || "", "number"]];
-    return [notice("bad", h("strong", {}, `${trail} is not intact.`)), table(columns, report.findings)];
+    const cut = report.findings.length >= FINDINGS_MAX && ` Only the first ${FINDINGS_MAX} findings are listed.`;
+    return [notice("bad", h("strong", {}, `${trail} is not intact.`), cut), table(columns, report.findings)];
   }
   return [
     notice("good",
@@ -65,6 +67,12 @@ async function merged(places, limit, conditions) {
   return { items, next: unfinished().length ? [...unfinished(), ...silent] : null, above: silentNodes(silent.map(({ node }) => node)) };
 }
 
+// A role's grant has the same type, action and resource as its creation.
+function membersOf({ details }) {
+  const { given_to: given, taken_from: taken } = details ?? {};
+  return [given && detail(`grant to ${given.join(", ")}`), taken && detail(`revoke from ${taken}`)];
+}
+
 function open(event) {
   const denied = event.event_type === "authorization" && event.result === "denied";
   show(`Event ${event.sequence}`, h("pre", { tabindex: 0 }, JSON.stringify(event, null, 2)), denied && whyLink(event));
@@ -94,7 +102,7 @@ export default function audit(page) {
     ofTenant && ["Namespace", ({ event }) => event.namespace, "short"],
     ["Event", ({ event }) => event.event_type, "short"],
     ["Action", ({ event }) => event.action, "short"],
-    ["Resource", ({ event }) => code(event.resource)],
+    ["Resource", ({ event }) => [code(event.resource), membersOf(event)]],
     ["Result", ({ event }) => badge(event.result, Object.hasOwn(TONES, event.result) ? TONES[event.result] : "warn"), "short"],
   ], "No events match. Under Events, All shows more.");
   const verify = () => fill(verdict, view(async () => [await verifications(await chosen(), ofTenant), await former({ node: query.node })]));

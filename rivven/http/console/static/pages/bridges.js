@@ -1,5 +1,5 @@
 import { get } from "../api.js";
-import { badge, badges, detail, heading } from "../elements.js";
+import { badge, badges, detail, heading, muted } from "../elements.js";
 import { count } from "../format.js";
 import { list } from "../views.js";
 
@@ -31,7 +31,10 @@ export default function bridges(page) {
     ["Topics", ({ topics }) => badges(topics)],
     ["Groups", ({ groups }) => badges(groups)],
     ["Mirrors", ({ mirrors }) => count(mirrors.length), "number"],
-    ["Problems", ({ problems }) => problems.slice(0, PROBLEMS_SHOWN).map((text) => detail(text))],
+    ["Problems", ({ problems }) => [
+      problems.slice(0, PROBLEMS_SHOWN).map((text) => detail(text)),
+      problems.length > PROBLEMS_SHOWN && muted(`and ${count(problems.length - PROBLEMS_SHOWN)} more`),
+    ]],
     ["A fail-over would lose", ({ losses }) => losses.map((text) => detail(text))],
   ], "No bridges to show. Create one with rivven bridge create.");
   page.every(5, rows.reload);

@@ -1,4 +1,4 @@
-import { get, send } from "../api.js";
+import { get, lookUp, send } from "../api.js";
 import { code, detail, facts, fill, h, heading, link, muted, notice, when } from "../elements.js";
 import { count, counted, UNKNOWN } from "../format.js";
 import { ask, checkbox, choice, show } from "../forms.js";
@@ -7,15 +7,17 @@ import { list } from "../views.js";
 const RESULTS = { sent: "Sent", duplicate: "Duplicates", other: "Of other groups or topics", gone: "Gone", invalid: "Invalid", skipped: "Skipped", listed: "Held for an erasure order", erased: "Erased" };
 
 function outcome({ counts, notes, stopped }, sent) {
-  const shown = Object.entries({ ...RESULTS, sent }).map(([result, title]) => [title, (counts[result] || result === "sent") && count(counts[result] ?? 0)]);
-  return [facts(Object.fromEntries(shown)), stopped && notice("warn", stopped), notes.length > 0 && h("pre", {}, notes.join("\n"))];
+  const shown = Object.entries(counts ? { ...RESULTS, sent } : {}).map(([result, title]) => [title, (counts[result] || result === "sent") && count(counts[result] ?? 0)]);
+  return [counts && facts(Object.fromEntries(shown)), stopped && notice("warn", stopped), notes.length > 0 && h("pre", {}, notes.join("\n"))];
 }
 
 // Each request sends for a few seconds. Closing the dialog ends the run after the request that is under way.
 async function sendAll(request, progress) {
   const total = { counts: {}, notes: [] };
   for (let more = true; more && progress.isConnected; ) {
-    const step = await send("POST", "/group/redrive", request).catch((error) => ({ counts: {}, notes: [], stopped: error.message }));
+    const step = await send("POST", "/group/redrive", request).catch((error) => ({ stopped: error.message }));
+    // Nobody knows how many letters a failed request has sent, so any count could be too low.
+    if (!step.counts) return { notes: total.notes, stopped: step.stopped };
     // Each request counts the held letters anew.
     if (step.counts.listed) total.counts.listed = 0;
     for (const [result, number] of Object.entries(step.counts)) total.counts[result] = (total.counts[result] ?? 0) + number;
@@ -36,7 +38,7 @@ async function redrive(group, { source, writable }) {
   ];
   const asked = await ask("Send dead letters back", fields, "Preview", async ({ topic, skip, force }) => {
     const request = { group, topic, source, skip: !!skip, force: !!force };
-    return { request, plan: await send("POST", "/group/redrive/plan", request) };
+    return { request, plan: await lookUp("/group/redrive/plan", request) };
   });
   if (!asked) return false;
   const { request, plan } = asked;

@@ -3,6 +3,8 @@ import { badge, detail, figures, heading, link, muted, notice } from "../element
 import { DAY, relative, time } from "../format.js";
 import { failure, list, slice } from "../views.js";
 
+const LISTED_MAX = 100; // The broker lists no more of a kind.
+
 async function tokens(after) {
   const { items, next } = await get("/v1/tokens", { after, limit: 1000 });
   const rows = items.filter((token) => token.state !== "revoked").map((token) => ({
@@ -40,6 +42,9 @@ async function collect(me) {
       const { state, effect } = listed(item);
       if (tokenRows.has(item.token_id)) Object.assign(tokenRows.get(item.token_id), { state, effect });
       else rows.push(listed(item));
+    }
+    if (items.length >= LISTED_MAX) {
+      notes.push(notice("warn", `Rows may be missing. Of API tokens, tenants and files of sources, the broker reports only the ${LISTED_MAX} that are due first.`));
     }
     notes.push(unknown.map(({ node_id: node, reason }) => notice("warn", `Node ${node}: ${reason}.`)));
     await keys(me.node).then((found) => rows.push(...found), (error) => notes.push(failure(error)));

@@ -23,7 +23,7 @@ export default function findings(page) {
   ], "Nothing has been found in recent writes.");
   page.every(5, rows.reload);
   return [
-    heading("PII findings", ["Personal data that producers have sent. For what is stored already, run ", code("rivven rules scan TOPIC"), "."]),
+    heading("PII findings", ["Personal data that producers have sent. A node keeps only its newest findings, 1,000 at most. For what is stored already, run ", code("rivven rules scan TOPIC"), "."]),
     filters(page, rows, searchField(page, "Topic, field, pattern or user")),
     rows,
   ];

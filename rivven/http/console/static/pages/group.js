@@ -24,7 +24,9 @@ function askForPlan(group) {
   target.addEventListener("change", arrange);
   arrange();
   const partition = field("Partition", "partition", { type: "number", min: 0, placeholder: "All" });
-  const fields = [choice("Topic", "topic", group.topics), partition, target, number, moment];
+  const unlisted = group.topic_count - group.topics.length;
+  const more = unlisted > 0 && detail(`Not offered here: ${counted(unlisted, "further topic")}. Use rivven group reset-offsets for those.`);
+  const fields = [choice("Topic", "topic", group.topics), more, partition, target, number, moment];
   return ask("Reset offsets", fields, "Preview", async ({ topic, partition, to, value, time }) => {
     const plan = await get("/group/plan", { group: group.name, topic, partition, to, value: time ? Date.parse(time) : value });
     return { topic, ...plan };
@@ -47,6 +49,7 @@ async function reset(group) {
   const offsets = Object.fromEntries(plan.items.map((row) => [row.partition, row.to]));
   const again = group.type === "Share" && muted("All messages from the new offsets on are delivered again, also finished ones.");
   return ask(`Reset offsets of ${plan.topic}?`, [preview, effectList(plan.effects), again], "Reset", async () => {
+    await get("/group", { group: group.name, limit: 1 }); // A commit would create a deleted group again.
     await send("PUT", "/group/offsets", { group: group.name, topic: plan.topic, offsets });
     toast("The offsets are reset.");
   }, "danger");
@@ -82,6 +85,7 @@ function jobStates({ name, jobs }) {
   return [
     figures(states),
     jobs.dead_letter_topic && h("p", {}, link("Dead letters", "dead-letters", { name })),
+    jobs.masked_reason && notice("warn", `Jobs wait: ${jobs.masked_reason}.`),
     jobs.unwritten_reason && notice("warn", `${counted(jobs.unwritten, "dead letter")} cannot be written: ${jobs.unwritten_reason}.`),
     jobs.lost > 0 && notice("warn", `${counted(jobs.lost, "job")} left the topic unfinished, as by retention.`),
     jobs.full && notice("warn", "The group has no room for more delayed or retrying jobs. New jobs wait until some of those are done."),

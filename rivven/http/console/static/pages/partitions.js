@@ -5,6 +5,8 @@ import { badge, h, link, muted } from "../elements.js";
 import { count, messageCount, size, UNKNOWN } from "../format.js";
 import { list } from "../views.js";
 
+const READERS_SHOWN = 10;
+
 function state({ leader, end, replicas, synced }) {
   if (leader < 0 || end == null) return badge(leader < 0 ? "no leader" : "unavailable", "bad");
   const behind = replicas.filter((node) => !synced.includes(node));
@@ -30,7 +32,7 @@ export default function partitions(page, topic) {
     ["Next offset", (row) => count(row.end), "number"],
     topic && ["Messages", messageCount, "number", "messages"],
     ["Size", (row) => size(row.bytes), "number", "bytes"],
-    topic && ["Read by", (row) => row.readers.map(reader)],
+    topic && ["Read by", (row) => [row.readers.slice(0, READERS_SHOWN).map(reader), row.readers.length > READERS_SHOWN && muted("and more")]],
   ], "No partitions to show.", page);
   page.every(5, rows.reload);
   return rows;

@@ -2,7 +2,7 @@
 
 import { get, nullOn, path, Problem, send } from "../api.js";
 import { button, fill, h, notice, toast } from "../elements.js";
-import { ask, checkbox, choice, field, showField } from "../forms.js";
+import { ask, checkbox, choice, field, showField, trimmed } from "../forms.js";
 import { asText, bytesOf, coloured, compact, hexOf, indented, isText } from "../payload.js";
 
 const FORMATS = [["text", "Text"], ["json", "JSON"], ["hex", "Hex"], ["schema", "JSON, by a schema"]];
@@ -35,7 +35,7 @@ function part(title, name, topic, schema, draft = {}) {
   const sample = button(`Sample ${name}`, async () => {
     fill(problem);
     try {
-      text.control.value = (await get("/subject/sample", { name: subject.control.value, version: version.control.value })).text;
+      text.control.value = (await get("/subject/sample", { name: trimmed(subject.control), version: version.control.value })).text;
       text.control.rows = Math.min(10, Math.max(text.control.rows, text.control.value.split("\n").length));
     } catch (error) {
       fill(problem, notice("bad", error.message));
@@ -51,7 +51,7 @@ function part(title, name, topic, schema, draft = {}) {
   element.read = () => {
     const given = { text: text.control.value, format: format.control.value };
     if (name === "key" && !given.text && given.format !== "hex") return null;
-    if (given.format === "schema") return { ...given, subject: subject.control.value, version: version.control.value || null };
+    if (given.format === "schema") return { ...given, subject: trimmed(subject.control), version: version.control.value || null };
     if (given.format !== "json") return given;
     try {
       JSON.parse(given.text);

@@ -1,5 +1,5 @@
 import { get, path, send, sendIfUnchanged } from "../api.js";
-import { badge, badges, button, code, heading, href, link, muted, section } from "../elements.js";
+import { badge, badges, button, code, heading, href, link, muted, section, toast } from "../elements.js";
 import { ask, confirm, field } from "../forms.js";
 import { list, slice } from "../views.js";
 import { roleBody, roleFields, showLines } from "./roles.js";
@@ -27,7 +27,7 @@ export default async function role(page) {
     const { etag } = role;
     const changed = await ask(`Edit ${name}`, roleFields(role), "Save", async (values) => {
       const answer = await sendIfUnchanged(etag, "PUT", route, roleBody(values));
-      await readAgain();
+      await readAgain().catch((error) => toast(`Saved, but this page is out of date. ${error.message}`, "warn"));
       return answer;
     });
     await showRemaining(changed);

@@ -1,8 +1,8 @@
 // The form that checks a schema against a subject, and registers it.
 
-import { send } from "../api.js";
+import { lookUp, send } from "../api.js";
 import { button, fill, h, notice, toast } from "../elements.js";
-import { ask, choice, field, valuesOf } from "../forms.js";
+import { ask, choice, field, trimmed, valuesOf } from "../forms.js";
 import { indented } from "../payload.js";
 
 const TYPES = [["AVRO", "Avro"], ["PROTOBUF", "Protobuf"], ["JSON", "JSON Schema"]];
@@ -36,7 +36,7 @@ function referenceFields(given) {
       field("Its version", "reference_version", { type: "number", min: 1, placeholder: "Newest", value: version }),
     ];
     const row = h("div.fields", {}, inputs, button("Remove", () => (row.remove(), add.focus())));
-    row.read = () => ({ name: inputs[0].control.value, subject: inputs[1].control.value, version: inputs[2].control.value || -1 });
+    row.read = () => ({ name: trimmed(inputs[0].control), subject: trimmed(inputs[1].control), version: inputs[2].control.value || -1 });
     add.parentElement.before(row);
     return row;
   }
@@ -50,20 +50,20 @@ export default function schemaForm({ name, type, text = "", references = [] }, m
   const source = field("Schema", "text", { rows: 11, required: true });
   source.control.value = type === "PROTOBUF" ? text : indented(text);
   const [needed, verdict] = [referenceFields(references), h("div.problem", {})];
-  const draftOf = ({ name, type, text }) => ({ name: name.trim(), type, text, references: needed.read() });
+  const draftOf = ({ name, type, text }) => ({ name, type, text, references: needed.read() });
   const tell = (content) => fill(verdict, content).scrollIntoView({ block: "nearest" });
 
   let warned = null;
 
   async function check(values) {
-    tell(await send("POST", "/subject/check", draftOf(values)).then((answer) => verdictOf(values.name, answer), (error) => notice("bad", error.message)));
+    tell(await lookUp("/subject/check", draftOf(values)).then((answer) => verdictOf(values.name, answer), (error) => notice("bad", error.message)));
     return false;
   }
 
   async function register(values) {
     // The first click shows what the schema does to masks, and the second one registers it.
     const draft = JSON.stringify(draftOf(values));
-    const preview = draft === warned ? {} : await send("POST", "/subject/check", draftOf(values)).catch(() => ({}));
+    const preview = draft === warned ? {} : await lookUp("/subject/check", draftOf(values)).catch(() => ({}));
     if (preview.warnings) {
       warned = draft;
       tell([verdictOf(values.name, preview), preview.is_compatible && h("p", {}, "Choose Register again to go on.")]);

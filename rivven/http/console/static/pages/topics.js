@@ -44,12 +44,20 @@ function create() {
   }, "primary", "wide");
 }
 
+const WIDEN = "Restore even if somebody gains access";
+
+// The broker's refusal names the command's flag.
+function withCheckbox(error) {
+  error.message = error.message.replace("--allow-new-readers", `“${WIDEN}”`);
+  throw error;
+}
+
 const restore = ({ topic, id }) =>
   ask(`Restore ${topic}?`, [
-    field("Name", "name", { required: true, value: topic }),
-    checkbox("Restore even if somebody gains access (administrators only)", "widen"),
+    field("Name", "name", { required: true, value: topic, pattern: " *[\\w.\\-]{1,249} *", hint: "Up to 249 letters, digits, dots, hyphens and underscores." }),
+    checkbox(`${WIDEN} (administrators only)`, "widen"),
   ], "Restore", async ({ name, widen }) => {
-    await send("POST", path`/v1/deleted-topics/${topic}/restore`, { id, name, ...(widen && { allow_new_readers: true }) });
+    await send("POST", path`/v1/deleted-topics/${topic}/restore`, { id, name, ...(widen && { allow_new_readers: true }) }).catch(withCheckbox);
     location.hash = href("topic", { name });
   });
 

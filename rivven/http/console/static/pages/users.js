@@ -1,13 +1,17 @@
 import { get, path, send } from "../api.js";
-import { badge, badges, heading, link, muted } from "../elements.js";
+import { badge, badges, h, heading, link, muted, notice } from "../elements.js";
 import { lines } from "../format.js";
-import { ask, checkbox, confirm, field, showSecret } from "../forms.js";
+import { ask, checkbox, field, showSecret } from "../forms.js";
 import { list } from "../views.js";
 import { showLines } from "./roles.js";
 
 const passwordField = () =>
   field("Password", "password", { type: "password", autocomplete: "new-password", hint: "Leave it empty to get a random one." });
 const groupsField = (groups = []) => field("Groups", "groups", { rows: 2, value: groups.join("\n"), hint: "One on each line. A change ends the user's sessions." });
+
+const lockedOut = () => notice("warn",
+  "This is your own user. You are logged out at once, and your API tokens are revoked. ",
+  "If no other administrator is left, getting back in needs access to the broker's machine and a restart.");
 
 async function warned(changed) {
   if (changed) await showLines("Saved, but check the spelling", changed.warnings);
@@ -25,13 +29,18 @@ function create() {
   return ask("New user", [field("Name", "name", { required: true }), passwordField(), groupsField()], "Create", save).then(revealed);
 }
 
-function edit(user) {
+function edit(user, isOwn) {
   const save = ({ enabled, groups }) => send("PATCH", path`/v1/users/${user.name}`, {
     enabled: !!enabled === user.enabled ? null : !!enabled,
     add_groups: lines(groups).filter((group) => !user.groups.includes(group)),
     remove_groups: user.groups.filter((group) => !lines(groups).includes(group)),
   });
-  return ask(`Edit ${user.name}`, [groupsField(user.groups), checkbox("May log in", "enabled", user.enabled)], "Save", save).then(warned);
+  async function saveOrAsk(values) {
+    if (!isOwn || values.enabled) return save(values);
+    // Cancelling the question keeps the form open.
+    return (await ask("Disable yourself?", lockedOut(), "Disable myself", () => save(values), "danger")) ?? false;
+  }
+  return ask(`Edit ${user.name}`, [groupsField(user.groups), checkbox("May log in", "enabled", user.enabled)], "Save", saveOrAsk).then(warned);
 }
 
 function replacePassword({ name }) {
@@ -39,21 +48,24 @@ function replacePassword({ name }) {
   return ask(`New password for ${name}`, [muted("The user's sessions end. Its API tokens stay valid."), passwordField()], "Replace", save).then(revealed);
 }
 
-async function remove({ name }) {
-  const deleted = await confirm(`Delete ${name}?`, "The user's sessions, tokens and role grants are removed. ACLs that name it are kept.", "Delete", async () => {
+async function remove({ name }, isOwn) {
+  const [title, verb] = isOwn ? ["Delete yourself?", "Delete myself"] : [`Delete ${name}?`, "Delete"];
+  const content = [isOwn && lockedOut(), h("p", {}, "The user's sessions, tokens and role grants are removed. ACLs that name it are kept.")];
+  const deleted = await ask(title, content, verb, async () => {
     const { references } = await get(path`/v1/users/${name}/rights`);
     await send("DELETE", path`/v1/users/${name}`);
     return references;
-  });
+  }, "danger");
   if (deleted) await showLines(`These stay, and would apply to a new user ${name}`, deleted);
   return deleted;
 }
 
 export default function users(page) {
+  const isOwn = ({ name }) => page.me.principal === `user:${name}`;
   const actions = (user) => [
-    rows.button("Edit", () => edit(user)),
+    rows.button("Edit", () => edit(user, isOwn(user))),
     rows.button("Password", () => replacePassword(user)),
-    rows.button("Delete", () => remove(user)),
+    rows.button("Delete", () => remove(user, isOwn(user))),
   ];
   const rows = list((part) => get("/v1/users", part), [
     ["User", (user) => link(user.name, "rights", { principal: `user:${user.name}` })],
