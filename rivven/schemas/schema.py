@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from functools import cache
 from importlib import import_module
 from typing import Any, Final, NamedTuple, Protocol, cast
 
@@ -99,5 +100,10 @@ def format_of(schema_type: str) -> SchemaFormat:
     """The functions for a type of schema. It imports libraries, so a broker leaves it to its workers."""
     if schema_type not in SCHEMA_TYPES:
         raise InvalidSchema(f"the type of a schema must be one of {', '.join(SCHEMA_TYPES)}")
+    return _imported_format(schema_type)
+
+
+@cache
+def _imported_format(schema_type: str) -> SchemaFormat:
     with importing("registry"):
         return cast(SchemaFormat, import_module(_MODULES[schema_type]))
