@@ -31,6 +31,7 @@ from benches.features.testbed import Testbed
 from benches.harness.checkouts import ROOT
 from benches.harness.report import machine
 from benches.harness.results import RESULTS
+from rivven.rules.compiled import compiled_path
 
 # Data rules and the runner of transforms stay on the shared node, so their rows come late.
 AREAS = (consume, produce, sdk, jobs, searches, audit, web, administration, rules, storage, runner)
@@ -101,6 +102,8 @@ def _arguments() -> argparse.Namespace:
     given = parser.parse_args()
     if given.update and (given.rows or given.rounds or given.scale != 1):
         parser.error("--update writes a whole run, so it takes no other option")
+    if given.update and not compiled_path():  # An edit of any module that it imports outdates the build.
+        parser.error("--update needs the compiled engine of rules, which the page names; run `make compile`")
     try:
         given.selected = select(given.rows) if given.rows else ROWS
     except ValueError as error:

@@ -63,6 +63,14 @@ def test_feature_rows_are_selected_by_whole_words():
         select(["aud"])
 
 
+def test_feature_table_is_not_written_from_the_uncompiled_engine_of_rules(monkeypatch):
+    monkeypatch.setenv("RIVVEN_PURE_PYTHON", "1")
+    command = [sys.executable, "-m", "benches.features", "--update"]
+    done = subprocess.run(command, cwd=ROOT, capture_output=True, text=True, check=False, timeout=120)
+    assert done.returncode == 2
+    assert "run `make compile`" in done.stderr
+
+
 @pytest.mark.nightly
 @pytest.mark.timeout(900)
 @pytest.mark.skipif(sys.platform != "linux", reason="it reads /proc")
