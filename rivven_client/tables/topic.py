@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import math
 import secrets
-from collections.abc import Generator, Mapping
+from collections.abc import Generator, Iterator, Mapping
 from contextlib import closing, suppress
 from itertools import chain
 from types import NoneType
@@ -57,6 +57,11 @@ with the token in this header.
 """
 SAMPLE = 1000
 """How many records are read to find a topic's columns, when a query needs only a few rows or none."""
+DECODED_RECORDS = 256
+"""How many records are decoded at once. More outgrow the processor's cache, and keep the garbage collector
+busy. The reader's batches stay larger, because they decide how far a LIMIT looks for columns, and how often
+a printed column can widen.
+"""
 
 _OWN = ("_key", "_partition", "_offset", "_time", "_headers", "_rivven_gone")
 _ID_COLUMNS = {"_schema_id": "value", "_key_schema_id": "key"}
@@ -146,7 +151,7 @@ class TopicTable:
                 messages = self._drop_placeholders(placeholder, chosen)
                 self.left_out.withheld += len(chosen) - len(messages)
                 self.count += len(messages)
-                self._inspect_records(messages)
+                self._inspect_batch(messages)
                 lasts: dict[Any, Any] = dict(zip(map(Message.partition, messages), messages, strict=True))
                 if lasts.keys() - self._ranges.keys():
                     self.earliest_ms = min(self.earliest_ms, *(each.timestamp()[1] for each in messages))
@@ -160,7 +165,7 @@ class TopicTable:
         if not self.count:  # A query of a quiet hour has no rows, but it needs its columns.
             newest = {number: offsets[-SAMPLE:] for number, offsets in self._ranges_since(None).items()}
             for messages in self._read(newest, doing, mark):
-                self._inspect_records(self._drop_placeholders(placeholder, messages))
+                self._inspect_batch(self._drop_placeholders(placeholder, messages))
             self.signs = RecordSigns()  # Those records are no rows.
         if self.options.since_ms is not None or self.options.until_ms is not None:
             tails = self.held_back.items()
@@ -224,6 +229,10 @@ class TopicTable:
             return messages
         first, end = -math.inf if since is None else since, math.inf if until is None else until
         return [each for each in messages if first <= each.timestamp()[1] < end]
+
+    def _inspect_batch(self, messages: list[Any]) -> None:
+        for some in _slices(messages):
+            self._inspect_records(some)
 
     def _inspect_records(self, messages: list[Any]) -> None:
         keys, values, headers = keys_values_headers(messages)
@@ -345,7 +354,7 @@ class TopicTable:
             with closing(self._reader.read(self.topic, self._ranges, self.topic)) as batches:
                 for messages in filter(None, map(self._filter_by_time, batches)):
                     count += len(messages)
-                    batch = self._batch(messages, own)
+                    batch = pa.concat_batches([self._batch(some, own) for some in _slices(messages)])
                     if own.undecodable > total.undecodable:  # Scans meet the same records.
                         total.undecodable, total.first = own.undecodable, own.first
                     yield batch
@@ -393,3 +402,7 @@ class TopicTable:
             left_out.add_undecodable(messages[index].partition(), messages[index].offset(), bad[index])
         batch = pa.record_batch([*arrays, pa.array(gone, pa.bool_())], schema=self.schema)
         return batch.filter([not each for each in gone]) if bad and not latest else batch
+
+
+def _slices(messages: list[Any]) -> Iterator[list[Any]]:
+    return (messages[at : at + DECODED_RECORDS] for at in range(0, len(messages), DECODED_RECORDS))

@@ -103,6 +103,18 @@ def test_sql_query_schema_inference_includes_fields_and_types_of_the_last_record
     assert max(read) < 20_000
 
 
+def test_sql_query_with_a_limit_has_the_columns_and_types_of_the_first_few_thousand_records(site):
+    site.topic("sampled")
+    # They go in one batch, so that the query gets them together however slow the machine is.
+    producer = confluent_kafka.Producer(site.broker.connection().librdkafka() | {"linger.ms": 60_000})
+    producer.list_topics("sampled", 60)
+    for value in [{"price": 1}] * 3_000 + [{"price": 1.5, "coupon": "X"}]:
+        producer.produce("sampled", json.dumps(value))
+    assert producer.flush(60) == 0
+    [row] = site.query("FROM sampled LIMIT 1").read_all().to_pylist()
+    assert (repr(row["price"]), row["coupon"]) == ("1.0", None)
+
+
 def test_sql_query_never_interprets_field_names_as_sql(site):
     names = ['"; SELECT 1; --', "a", "A", "", "_offset", "x\0y", "{}", "a.b"]
     site.topic("select", dict.fromkeys(names, 7) | {"inner": {"k": 1, "K": 2}})
