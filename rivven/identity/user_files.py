@@ -19,7 +19,7 @@ from collections.abc import Callable, Mapping
 from functools import partial
 from typing import Any
 
-from rivven.config.strict_yaml import KeyPath, YamlProblem, line_numbers_by_key, parse_mapping
+from rivven.config.strict_yaml import KeyPath, YamlProblem, parse_mapping_with_lines
 from rivven.config.units import parse_boolean_word
 from rivven.identity.password_verifiers import Argon2Password
 from rivven.identity.users import FileUser, check_user_name
@@ -56,11 +56,11 @@ VerifiersOfFile = Callable[[str, str], tuple[ScramVerifier, ...]]
 def parse_users(text: bytes, source: str, of_file: VerifiersOfFile | None = None) -> dict[str, FileUser]:
     """The users a text describes; `source` names it in errors. Raises UsersFileError."""
     try:
-        document = parse_mapping(text)
+        document, lines = parse_mapping_with_lines(text)
     except YamlProblem as problem:
         where = f"{source}: {problem.where}" if problem.where else source
         raise UsersFileError(f"{where}: {problem.reason}") from None
-    reading = _Reading(source, line_numbers_by_key(text), of_file)
+    reading = _Reading(source, lines, of_file)
     users = reading.users(document)
     if reading.problems:
         raise UsersFileError("\n".join(reading.problems[:PROBLEMS_MAX]))

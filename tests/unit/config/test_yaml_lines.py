@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from rivven.config.strict_yaml import line_numbers_by_key
+from rivven.config.strict_yaml import parse_mapping, parse_mapping_with_lines
 
 TEXT = b"""\
 # a comment
@@ -17,7 +17,9 @@ users:
 
 
 def test_yaml_keys_and_entries_map_to_the_line_that_they_start_on() -> None:
-    assert line_numbers_by_key(TEXT) == {
+    document, lines = parse_mapping_with_lines(TEXT)
+    assert document == parse_mapping(TEXT)
+    assert lines == {
         ("users",): 2,
         ("users", "alice"): 3,
         ("users", "alice", "roles"): 4,
@@ -31,4 +33,4 @@ def test_yaml_keys_and_entries_map_to_the_line_that_they_start_on() -> None:
 
 
 def test_empty_yaml_has_no_key_lines() -> None:
-    assert line_numbers_by_key(b"") == {}
+    assert parse_mapping_with_lines(b"") == ({}, {})
