@@ -1,11 +1,16 @@
-"""A read of unencrypted batches reports a wrong checksum, and neither returns nor skips that batch."""
+"""A read of unencrypted batches reports a wrong checksum or offset, and neither returns nor skips a batch."""
+
+import struct
+from contextlib import suppress
 
 import pytest
 
-from rivven.log.batch_search import ReadRequest, check_batches, read_batches
+from rivven.config.topic_settings import TopicConfig
+from rivven.errors import StorageFailed
+from rivven.log.batch_search import READ_BYTES_MIN, ReadRequest, check_batches, read_batches
 from rivven.log.segment_scan import BatchDamaged
-from rivven.records.batch import patch_offset_and_epoch
-from tests.unit.log.harness import batch_of
+from rivven.records.batch import iterate_batches, patch_offset_and_epoch
+from tests.unit.log.harness import DIRECTORY, batch_of, broker
 
 LENGTH_AT, LAST_OFFSET_DELTA_AT = 8, 23
 
@@ -68,3 +73,38 @@ def test_bytes_that_end_inside_a_batch_are_damaged():
     for end in (5, batch_bytes - 1, len(data) - 1):
         with pytest.raises(BatchDamaged):
             check_batches(data[:end], 0)
+
+
+def consume(broker, start, max_bytes, on_loop):
+    """The first offsets of the batches that a consumer gets, until the end or an error."""
+    reader, end, firsts = broker.log.reader, broker.log.log_end_offset, []
+    with suppress(StorageFailed):
+        while start < end:
+            result = reader.read(start, max_bytes, end, at_least_one=True) if on_loop else None
+            result = result or broker.run(reader.read_from_disk(start, max_bytes, end, at_least_one=True))
+            assert result.size, "the consumer would be told of a gap"
+            firsts += [header.base_offset for _, header in iterate_batches(b"".join(result.buffers))]
+            start = result.next_offset
+    return firsts
+
+
+@pytest.mark.parametrize("on_loop", [True, False])
+@pytest.mark.parametrize("max_bytes", [1, 1 << 20], ids=["alone", "together"])
+@pytest.mark.parametrize("change", [-(2**40), -2, -1, 1, 2, 2**16])
+def test_damaged_base_offset_takes_the_log_offline_before_a_record_is_skipped(change, max_bytes, on_loop):
+    """The CRC leaves it out. Each batch of two segments is damaged in turn, and is larger than a chunk."""
+    config, value = TopicConfig(segment_bytes=3 * (READ_BYTES_MIN + 200)), bytes(READ_BYTES_MIN)
+    for damaged in range(6):
+        with broker(config=config) as first:
+            first.commit(*(batch_of(value) for _ in range(6)))
+            files = first.stop()
+        path = f"{DIRECTORY}/{damaged // 3 * 3:020}.log"
+        with broker(files, config) as second:
+            assert consume(second, 0, max_bytes, on_loop=False) == list(range(6))
+            data = bytearray(files.content(path))
+            struct.pack_into(">q", data, damaged % 3 * len(data) // 3, damaged + change)
+            files.open(path, "write").write([data], 0)
+            firsts = consume(second, 0, max_bytes, on_loop)
+            assert firsts == list(range(len(firsts)))
+            assert len(firsts) <= damaged
+            assert "offset" in second.log.offline_reason
