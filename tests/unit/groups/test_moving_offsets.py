@@ -16,6 +16,8 @@ from rivven.groups import service, topic_renames
 from rivven.groups.commands import CommitOffsets, OffsetToCommit
 from rivven.groups.service import GroupCoordinator
 from rivven.groups.settings import GroupSettings
+from rivven.records.control import Marker
+from rivven.shards.transactional_records import ProducerEpoch, TransactionEnded
 from tests.unit.clock import ManualClock
 from tests.unit.cluster.metadata.controller import do
 from tests.unit.groups.store import MemoryStore
@@ -109,5 +111,22 @@ async def test_topic_that_is_purged_before_its_offsets_have_moved_leaves_none_to
     assert node.shown() == {}
     if commits:
         await node.commit("reader", "orders", 2)
+    await node.moved()
+    assert node.shown() == ({"orders": 2} if commits else {})
+
+
+@pytest.mark.parametrize("commits", [False, True])
+async def test_transaction_on_the_new_topic_does_not_keep_a_purged_topics_offset(node, commits, monkeypatch):
+    monkeypatch.setattr(service, "MOVE_RETRY_SECONDS", 0)
+    node.change(PurgeTopic(ORDERS, node.delete_orders()))
+    do(node.metadata, CreateTopic("orders", UUID(int=3)))
+    producer, offsets = ProducerEpoch(5, 0), (OffsetToCommit("orders", 0, 2, 0, ""),)
+    assert await node.groups.submit(CommitOffsets("reader", offsets, producer=producer)) == (0,)
+    for _ in range(10 * OTHERS):  # Every group has had its turn then.
+        await asyncio.sleep(0)
+    assert node.shown() == {}
+    await node.groups.submit_to(
+        node.groups.shard_of("reader"), TransactionEnded(producer, Marker(commits, 0))
+    )
     await node.moved()
     assert node.shown() == ({"orders": 2} if commits else {})
