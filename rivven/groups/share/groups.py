@@ -241,8 +241,6 @@ class ShareGroups:
         room = None  # It is looked up only if there is a cause to keep.
         for partition, window in _changed_windows(changes):
             old = group.causes.get(partition, {})
-            if not old and not any(map(delivery.is_archiving, window.runs)):
-                continue
             before = group.window(partition, terms) or window
             ended = worker_acks.expired_offsets(before, window, terms.steady_ms)
             new = dict.fromkeys(ended, worker_acks.EXPIRED) | reported_causes.get(partition, {})
