@@ -10,7 +10,7 @@ import math
 import secrets
 from collections.abc import Generator, Iterator, Mapping
 from contextlib import closing, suppress
-from itertools import chain
+from itertools import chain, islice
 from types import NoneType
 from typing import Any, NamedTuple
 from uuid import UUID
@@ -28,7 +28,7 @@ from rivven_client.tables import columns
 from rivven_client.tables.column_uses import How, Uses
 from rivven_client.tables.columns import TEXT, UNKNOWN, Path, Type
 from rivven_client.tables.field_statistics import Census
-from rivven_client.tables.range_reader import MaskedTopic, RangeReader, Ranges
+from rivven_client.tables.range_reader import BATCH_BYTES, MaskedTopic, RangeReader, Ranges
 from rivven_client.tables.record_decoding import (
     NOT_JSON,
     bytes_to_text,
@@ -57,11 +57,10 @@ with the token in this header.
 """
 SAMPLE = 1000
 """How many records are read to find a topic's columns, when a query needs only a few rows or none."""
-DECODED_RECORDS = 256
-"""How many records are decoded at once. More outgrow the processor's cache, and keep the garbage collector
-busy. The reader's batches stay larger, because they decide how far a LIMIT looks for columns, and how often
-a printed column can widen.
-"""
+SAMPLE_OF_SMALL = 8192
+"""A query with a plain LIMIT goes on up to so many records, as long as they have less than `BATCH_BYTES`."""
+SCAN_ROWS = 8192
+"""The rows that DuckDB gets at once. A printed table can widen its columns with each such batch."""
 
 _OWN = ("_key", "_partition", "_offset", "_time", "_headers", "_rivven_gone")
 _ID_COLUMNS = {"_schema_id": "value", "_key_schema_id": "key"}
@@ -146,18 +145,23 @@ class TopicTable:
         """
         mark, ranges = secrets.token_hex(8), self._ranges_since(self.options.since_ms)
         placeholder, doing = [(WITHHELD_HEADER, mark.encode())], f"{self.topic} (columns)"
+        sampled_bytes = 0
         with closing(self._read(ranges, doing, mark)) as batches:
             for chosen in map(self._filter_by_time, batches):
                 messages = self._drop_placeholders(placeholder, chosen)
                 self.left_out.withheld += len(chosen) - len(messages)
                 self.count += len(messages)
-                self._inspect_batch(messages)
+                self._inspect_records(messages)
                 lasts: dict[Any, Any] = dict(zip(map(Message.partition, messages), messages, strict=True))
                 if lasts.keys() - self._ranges.keys():
                     self.earliest_ms = min(self.earliest_ms, *(each.timestamp()[1] for each in messages))
                 for number, last in lasts.items():
                     self._ranges[number] = range(ranges[number].start, last.offset() + 1)
-                if peek is not None and self.count >= peek.rows + SAMPLE:
+                if peek is None:
+                    continue
+                sampled_bytes += sum(map(len, messages))
+                is_sampled = self.count >= SAMPLE_OF_SMALL or sampled_bytes >= BATCH_BYTES
+                if is_sampled and self.count >= peek.rows + SAMPLE:
                     if self._satisfies_limit(peek):
                         self.held_back = {}  # The answer needs no further record.
                         return
@@ -165,7 +169,7 @@ class TopicTable:
         if not self.count:  # A query of a quiet hour has no rows, but it needs its columns.
             newest = {number: offsets[-SAMPLE:] for number, offsets in self._ranges_since(None).items()}
             for messages in self._read(newest, doing, mark):
-                self._inspect_batch(self._drop_placeholders(placeholder, messages))
+                self._inspect_records(self._drop_placeholders(placeholder, messages))
             self.signs = RecordSigns()  # Those records are no rows.
         if self.options.since_ms is not None or self.options.until_ms is not None:
             tails = self.held_back.items()
@@ -229,10 +233,6 @@ class TopicTable:
             return messages
         first, end = -math.inf if since is None else since, math.inf if until is None else until
         return [each for each in messages if first <= each.timestamp()[1] < end]
-
-    def _inspect_batch(self, messages: list[Any]) -> None:
-        for some in _slices(messages):
-            self._inspect_records(some)
 
     def _inspect_records(self, messages: list[Any]) -> None:
         keys, values, headers = keys_values_headers(messages)
@@ -341,7 +341,9 @@ class TopicTable:
     def __arrow_c_stream__(self, requested_schema: object = None) -> object:
         """Gives DuckDB the records. Each call starts a new scan, so a topic can be joined with itself."""
         self._scans.append(scan := self._scan())
-        return pa.RecordBatchReader.from_batches(self.schema, scan).__arrow_c_stream__(requested_schema)
+        return pa.RecordBatchReader.from_batches(self.schema, _joined(scan)).__arrow_c_stream__(
+            requested_schema
+        )
 
     def close(self) -> None:
         """Closes the consumers of scans that a LIMIT or an error has ended early."""
@@ -354,7 +356,7 @@ class TopicTable:
             with closing(self._reader.read(self.topic, self._ranges, self.topic)) as batches:
                 for messages in filter(None, map(self._filter_by_time, batches)):
                     count += len(messages)
-                    batch = pa.concat_batches([self._batch(some, own) for some in _slices(messages)])
+                    batch = self._batch(messages, own)
                     if own.undecodable > total.undecodable:  # Scans meet the same records.
                         total.undecodable, total.first = own.undecodable, own.first
                     yield batch
@@ -404,5 +406,17 @@ class TopicTable:
         return batch.filter([not each for each in gone]) if bad and not latest else batch
 
 
-def _slices(messages: list[Any]) -> Iterator[list[Any]]:
-    return (messages[at : at + DECODED_RECORDS] for at in range(0, len(messages), DECODED_RECORDS))
+def _joined(batches: Iterator[pa.RecordBatch]) -> Iterator[pa.RecordBatch]:
+    """Joins the reader's small batches to `SCAN_ROWS` or `BATCH_BYTES`. The first does not wait, so that a
+    result begins at once.
+    """
+    yield from islice(batches, 1)
+    held, rows, size = [], 0, 0
+    for batch in batches:
+        held.append(batch)
+        rows, size = rows + len(batch), size + batch.nbytes
+        if rows >= SCAN_ROWS or size >= BATCH_BYTES:
+            yield pa.concat_batches(held)
+            held, rows, size = [], 0, 0
+    if held:
+        yield pa.concat_batches(held)

@@ -104,15 +104,16 @@ def test_sql_query_schema_inference_includes_fields_and_types_of_the_last_record
 
 
 def test_sql_query_with_a_limit_has_the_columns_and_types_of_the_first_few_thousand_records(site):
-    site.topic("sampled")
-    # They go in one batch, so that the query gets them together however slow the machine is.
-    producer = confluent_kafka.Producer(site.broker.connection().librdkafka() | {"linger.ms": 60_000})
-    producer.list_topics("sampled", 60)
-    for value in [{"price": 1}] * 3_000 + [{"price": 1.5, "coupon": "X"}]:
-        producer.produce("sampled", json.dumps(value))
-    assert producer.flush(60) == 0
+    site.topic("sampled", *[{"price": 1}] * 8_000, {"price": 1.5, "coupon": "X"})
     [row] = site.query("FROM sampled LIMIT 1").read_all().to_pylist()
     assert (repr(row["price"]), row["coupon"]) == ("1.0", None)
+
+
+def test_sql_query_prints_a_filtered_table_with_aligned_columns(site, capsys):
+    site.topic("widening", *({"name": "n" * (1 + n // 300), "last": n} for n in range(3_000)))
+    assert run(site.arguments("SELECT name, last FROM widening WHERE last % 100 = 99")) == 0
+    lines = capsys.readouterr().out.splitlines()
+    assert (len(lines), len({line.rindex(" ") for line in lines})) == (31, 1)
 
 
 def test_sql_query_never_interprets_field_names_as_sql(site):
