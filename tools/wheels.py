@@ -3,6 +3,7 @@
 `make lock` runs it. It needs uv and the package index.
 """
 
+import os
 import re
 import subprocess
 import sys
@@ -21,6 +22,7 @@ PLATFORMS = {
     "macOS on x86-64": "x86_64-apple-darwin",
     "macOS on ARM": "aarch64-apple-darwin",
 }
+OLDEST_MACOS = "15.0"
 
 
 def pythons() -> list[str]:
@@ -30,7 +32,8 @@ def pythons() -> list[str]:
 def without_wheel(platform: str, python: str) -> list[str]:
     command = ["uv", "pip", "compile", "--quiet", "--no-deps", "--format", "pylock.toml", *LOCKS]
     command += ["--python-platform", PLATFORMS[platform], "--python-version", python]
-    resolved = tomllib.loads(subprocess.check_output(command, cwd=ROOT, text=True))
+    variables = os.environ | {"MACOSX_DEPLOYMENT_TARGET": OLDEST_MACOS}
+    resolved = tomllib.loads(subprocess.check_output(command, cwd=ROOT, env=variables, text=True))
     return [package["name"] for package in resolved["packages"] if not package.get("wheels")]
 
 

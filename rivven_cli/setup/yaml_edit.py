@@ -142,6 +142,7 @@ def _comments(text: str) -> Iterator[tuple[int, str]]:
     """Yields each comment with its position. They are what lies between the tokens."""
     position = 0
     for token in yaml.scan(text, yaml.BaseLoader):
+        assert token.start_mark and token.end_mark
         for found in re.finditer(r"#[^\r\n]*", text[position : token.start_mark.index]):
             yield position + found.start(), found[0]
         position = max(position, token.end_mark.index)

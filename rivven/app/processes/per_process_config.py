@@ -163,7 +163,7 @@ def wanted_configs(config: Config) -> list[Config]:
 def config_of_node(config: Config, node_id: int) -> Config:
     """The configuration of one process. Raises StartFailed."""
     first = node_id == config.node.id
-    settings = config_as_plain_data(config) | {"metrics": {"enabled": False}}
+    settings: dict[str, Any] = config_as_plain_data(config) | {"metrics": {"enabled": False}}
     if config.cluster is None:
         clients = config.listeners[0].address.port
         port = config.processes.peer_port or ((clients and clients + 1) if config.dev else PEER_PORT)

@@ -432,9 +432,10 @@ class MetadataLog:
             except RivvenError as error:
                 commands.append(error)
         # Shielded, so that a sender that disconnects cannot keep its commands out of the audit trail.
-        return await asyncio.shield(
-            self._tasks.spawn(self._decide_for_peer(peer, commands), "forwarded commands")
+        deciding: asyncio.Task[Buffers] = self._tasks.spawn(
+            self._decide_for_peer(peer, commands), "forwarded commands"
         )
+        return await asyncio.shield(deciding)
 
     async def _decide_for_peer(self, peer: Peer, commands: list[Any]) -> Buffers:
         """Decides a peer's commands. Returns the replies, and the index that the peer must apply to see

@@ -158,5 +158,7 @@ class PiiSearch:
                     row, count=known.count + row.count, last_ms=max(known.last_ms, row.last_ms)
                 )
         newest = heapq.nlargest(LIMIT_MAX, merged.values(), key=lambda row: row.last_ms)
-        shown = [WrittenPii(**structs.asdict(row) | {"topic": call.local(row.topic)}) for row in newest]
+        shown = [
+            WrittenPii(**structs.asdict(structs.replace(row, topic=call.local(row.topic)))) for row in newest
+        ]
         return PiiFindings(findings=shown, unavailable=list(replies.missing))

@@ -44,7 +44,8 @@ class Schemas:
             made |= record(
                 *(field(x, self.type(depth + 1)) for x in rng.sample(NAMES, rng.randint(0, 4))), name=name
             )
-        return made if kind == "record" else made.update(size=rng.randint(0, 3), symbols=NAMES) or made
+        # fastavro refuses a fixed type of size 0.
+        return made if kind == "record" else made.update(size=rng.randint(1, 3), symbols=NAMES) or made
 
     def value(self, schema, depth=0):
         """The encoding of a random value, with blocks of both kinds, which fastavro does not write."""

@@ -90,7 +90,8 @@ class RealmMetadata(MetadataService):
         return await self.root.next_producer_id()
 
     async def dry_run(self, command: Command[Reply], now_ms: int) -> Reply:
-        return await self.root.dry_run(self._wrap_for_root(command), now_ms)
+        wrapped: Command[Reply] = self._wrap_for_root(command)
+        return await self.root.dry_run(wrapped, now_ms)
 
     def _submitted(self, command: Any) -> asyncio.Future[Any]:
         return self.root._submitted(self._wrap_for_root(command))
