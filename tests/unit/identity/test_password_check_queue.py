@@ -237,16 +237,21 @@ async def test_previously_correct_password_is_verified_ahead_of_any_number_of_qu
 ) -> None:
     assert isinstance(await world.verify("ann", "right"), Authenticated)
     world.clock.seconds += 3600
-    busy = await world.occupied()
+    # One thread stays busy with a decoy. Two threads could note their passwords in either order.
+    world.directory.decoy.opened = threading.Event()
+    world.directory.gate.opened.clear()
+    stuck, busy = world.start("nobody", "guess", "192.0.2.9"), world.start("user40", "guess", "192.0.2.9")
+    await settled()
     guesses = [world.start("ann", f"guess{i}") for i in range(20)]
     await settled()
     login = world.start("ann", "right")
     await settled()
     world.directory.gate.opened.set()
     assert isinstance(await login, Authenticated)
-    await asyncio.gather(*guesses, *busy)
-    order = world.directory.gate.checked[1:]
-    assert "right" in order[THREADS : 2 * THREADS], "taken first; which thread says so first is open"
+    await asyncio.gather(*guesses, busy)
+    world.directory.decoy.opened.set()
+    await stuck
+    assert world.directory.gate.checked[1:3] == ["guess", "right"]
 
 
 async def test_password_checks_are_served_round_robin_by_address(world: World) -> None:
