@@ -1,14 +1,18 @@
 # podman build --format docker -t rivven:0.10.0 .      (in its own format, podman drops the health check)
-# Another base, for instance one of your own registry: --build-arg BASE=...
+# Another base, for instance one of your own registry: --build-arg BASE=..., and likewise RUST
 # Without the extra `query`: --target slim
 # It is built from the lock file: what is in the image is what the tests ran with.
 # The tests of the image read Debian's release from the next line.
-ARG BASE=docker.io/library/python:3.13-slim-trixie
+ARG BASE=docker.io/library/python:3.14-slim-trixie
+ARG RUST=docker.io/library/rust:1.100-slim
+
+# Debian's Rust is too old. The engine is still linked on the base, so that it fits the base's C library.
+FROM ${RUST} AS toolchain
 
 FROM ${BASE} AS rust
-# Debian 12 has a Rust that is new enough only under another name.
-RUN apt-get update && apt-get install -y --no-install-recommends gcc libc6-dev \
-    "$(grep -q bookworm /etc/os-release && echo cargo-web || echo cargo)"
+RUN apt-get update && apt-get install -y --no-install-recommends gcc libc6-dev
+COPY --from=toolchain /usr/local/rustup/toolchains/*/ /opt/rust/
+ENV PATH=/opt/rust/bin:$PATH
 WORKDIR /source
 COPY requirements/engine.lock requirements/
 COPY native native

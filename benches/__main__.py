@@ -126,7 +126,7 @@ def _check_setting(report: Report) -> None:
 
 
 def image_python() -> str:
-    """Such as 3.13."""
+    """Such as 3.14."""
     return re.findall(r"(?m)^ARG BASE=\S*python:(\d+\.\d+)", (ROOT / "Containerfile").read_text())[0]
 
 

@@ -22,7 +22,7 @@ jobs:
     # A container's own /tmp is an overlay, on which some tests of the page cache and of mounts would be skipped.
     # The tests of tenants keep their data in /dev/shm if it has 4 GiB, and are much slower on a disk.
     container:
-      image: python:3.11-bookworm
+      image: python:3.14-bookworm
       options: --init --privileged --volume /tmp --shm-size 5g
     steps:
       - uses: actions/checkout@08c6903cd8c0fde910a37f88322edcfb5dd907a8 # v5.0.0

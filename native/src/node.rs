@@ -7,11 +7,11 @@ use pyo3::pybacked::PyBackedBytes;
 use raft::eraftpb::{
     ConfChangeSingle, ConfChangeType, ConfChangeV2, Entry, EntryType, Message, MessageType, Snapshot,
 };
-use raft::{Config, RawNode, SnapshotStatus, StateRole, Storage, INVALID_ID};
+use raft::{Config, INVALID_ID, RawNode, SnapshotStatus, StateRole, Storage};
 
 use crate::records::{self, Record, StoredRecord};
 use crate::store::Store;
-use crate::{decode, encode, invalid, messages, EntriesLost};
+use crate::{EntriesLost, decode, encode, invalid, messages};
 
 const HEARTBEAT_TICKS: usize = 2;
 const MESSAGE_BYTES: u64 = 1 << 20;

@@ -4,7 +4,7 @@ use std::mem::ManuallyDrop;
 use std::net::TcpStream;
 use std::num::NonZeroUsize;
 use std::os::fd::{FromRawFd, RawFd};
-use std::panic::{catch_unwind, AssertUnwindSafe};
+use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::slice;
 
 use pyo3::buffer::PyUntypedBuffer;
@@ -15,7 +15,7 @@ use rustls::{CertificateError, Error, InvalidMessage, PeerMisbehaved};
 
 use crate::invalid;
 use crate::tls_settings::TlsSettings;
-use crate::tls_stream::{Fault, Limits, Stop, Stream, CALL_BYTES_MAX};
+use crate::tls_stream::{CALL_BYTES_MAX, Fault, Limits, Stop, Stream};
 
 const SEND_BUFFERS_MAX: usize = 1024;
 const EBADF: i32 = 9;

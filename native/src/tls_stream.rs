@@ -183,11 +183,7 @@ impl Stream {
         if filled == 0 {
             self.check()?;
         }
-        if filled > 0 || self.ended {
-            Ok(filled)
-        } else {
-            Err(Stop::Blocked)
-        }
+        if filled > 0 || self.ended { Ok(filled) } else { Err(Stop::Blocked) }
     }
 
     /// Read the socket once, behind the partial record that waits, and decrypt.

@@ -26,7 +26,7 @@ def require_engine() -> None:
     """Raises StartFailed if the Raft engine is missing. Call this before importing `app.cluster`."""
     if find_spec("rivven_raft") is None:
         source = engine_source(_PACKAGE, _install_origin())
-        needs = "" if source.endswith(".whl") else "with Rust 1.85 or newer and a C compiler, "
+        needs = "" if source.endswith(".whl") else "with Rust 1.100 or newer and a C compiler, "
         raise StartFailed(
             "cluster: needs the package rivven-raft, which is not installed",
             f"{needs}run: {shlex.join([*installer(), source])}",

@@ -62,11 +62,22 @@ def _make_base(buildah, release):
 def prebuilt_wheels(directory):
     """The options of `buildah build` that take the engine and the broker from wheels, as a release does."""
     engine = Path(Environment(sys.prefix).engine_wheel(optimised=False)).parent
-    # The engine of rules serves only the Pythons that it is compiled for, and the image's need not be ours.
+    # The engine of rules serves only the Pythons that it is compiled for, and this base has Debian's.
     variables = os.environ | {"RIVVEN_RULES_PYTHONS": str(installed("python") / "bin/python")}
     build = [sys.executable, "-m", "hatchling", "build", "-t", "wheel", "-d", directory / "dist"]
     run(*build, cwd=ROOT, env=variables)
     return [f"--build-context=engine={engine}", f"--build-context=broker={directory / 'dist'}"]
+
+
+def own_rust(buildah):
+    """The option of `buildah build` that takes this machine's Rust, laid out as in Rust's own image."""
+    image, sysroot = (
+        buildah("from", "scratch").strip(),
+        Path(run(required("rustc"), "--print=sysroot").strip()),
+    )
+    buildah("copy", image, sysroot, f"/usr/local/rustup/toolchains/{sysroot.name}")
+    buildah("commit", "--rm", image, "localhost/rust")
+    return "--build-arg=RUST=localhost/rust"
 
 
 def image_archive(directory, name):

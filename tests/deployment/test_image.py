@@ -11,7 +11,7 @@ import pytest
 import yaml
 
 from tests.architecture.source import ROOT
-from tests.deployment.images import ON_THE_BASE, SHIPPED_DEBIAN, buildah_with_base, prebuilt_wheels
+from tests.deployment.images import ON_THE_BASE, SHIPPED_DEBIAN, buildah_with_base, own_rust, prebuilt_wheels
 from tests.deployment.pods import openshift_ids, stop
 from tests.deployment.programs import run
 from tests.deployment.sites import WITHOUT_SAFEGUARDS, Site
@@ -86,6 +86,8 @@ def test_container_image_bootstraps_a_cluster_on_a_read_only_root_as_any_user(bu
     options = list(ON_THE_BASE)
     if engine == "prebuilt":
         options += prebuilt_wheels(tmp_path)
+    else:
+        options.append(own_rust(buildah))
     image, root = built(buildah, "full", *options)
     assert image["User"] == "1000:1000" and not (root / "usr/bin/gcc").exists()
     home = (root / "var/lib/rivven").stat()

@@ -87,5 +87,5 @@ def test_skips_are_summed_up_in_one_line_for_each_missing_tool():
     ]
     kcat, rust, others = (line.strip() for line in skips.summary(reasons))
     assert kcat == "3 without kcat"
-    assert rust.startswith("1 without Rust: ") and "cargo 1.85" in rust
+    assert rust.startswith("1 without Rust: ") and "cargo 1.100" in rust
     assert others.startswith("2 that do not apply")
