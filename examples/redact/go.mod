@@ -1,5 +1,5 @@
 module redact
 
-go 1.21
+go 1.27
 
 require github.com/redpanda-data/redpanda/src/transform-sdk/go/transform v1.1.0

@@ -22,8 +22,7 @@ func must[T any](value T, err error) T {
 }
 
 func code(err error) int {
-	var refusal *sr.ResponseError
-	if errors.As(err, &refusal) {
+	if refusal, ok := errors.AsType[*sr.ResponseError](err); ok {
 		return refusal.ErrorCode
 	}
 	return 0
