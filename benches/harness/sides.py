@@ -159,7 +159,7 @@ def rivven_side(
 @functools.cache
 def kafka_classpath() -> str:
     """The Apache Kafka of `apache/pom.xml`, with its Java client. It needs Java and Maven."""
-    goal = "org.apache.maven.plugins:maven-dependency-plugin:3.8.1:build-classpath"
+    goal = "org.apache.maven.plugins:maven-dependency-plugin:3.11.0:build-classpath"
     with tempfile.NamedTemporaryFile("r") as listing:
         pom = Path(__file__).parents[1] / "apache/pom.xml"
         subprocess.run(["mvn", "-q", "-B", "-f", pom, goal, f"-Dmdep.outputFile={listing.name}"], check=True)

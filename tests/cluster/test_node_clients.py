@@ -6,15 +6,12 @@ from tests.cluster.served import coordinator
 from tests.conformance.client import fresh
 from tests.conformance.transactional import committed_values
 from tests.interop.groups import SIZES, assert_history
-from tests.interop.programs import PLATFORMATIC_NODE
 
 pytestmark = [pytest.mark.cluster, pytest.mark.nightly]
 
 
 @pytest.fixture(params=["kafkajs", "platformatic"])
-def client(request, node):
-    if request.param == "platformatic" and node.version() < PLATFORMATIC_NODE:
-        pytest.skip(f"@platformatic/kafka needs Node.js {PLATFORMATIC_NODE}, this is {node.version()}")
+def client(request):
     return request.param
 
 

@@ -1,7 +1,7 @@
 """A real identity provider: Keycloak, installed once per machine through Maven and run on a free port.
 
 Driver. The realm is `clients/keycloak/realm.json`: a service with a secret, a person with a password, and a
-service whose tokens are for somebody else. Needs a JDK 17 and Maven; the distribution has 160 MB.
+service whose tokens are for somebody else. Needs a JDK 25 and Maven; the distribution has 160 MB.
 """
 
 from __future__ import annotations
@@ -21,7 +21,7 @@ from functools import partial
 from pathlib import Path
 from typing import Any
 
-from tests.interop.programs import CLIENTS, _once, _run, _stamp
+from tests.interop.programs import CLIENTS, _once, _run, _stamp, missing_java
 from tests.shipped.pki import Pki
 from tests.shipped.waiting import until_served
 
@@ -155,9 +155,8 @@ class Keycloak:
 
 def keycloak_home() -> tuple[Path | None, str]:
     """The unpacked and prepared distribution, or the reason why there is none."""
-    for tool in ("java", "mvn"):
-        if shutil.which(tool) is None:
-            return None, f"{tool} is not installed (a JDK 17 and Maven)"
+    if reason := missing_java():
+        return None, reason
     directory = CLIENTS / "keycloak"
     with _once(directory, SOURCES, "target") as needed:
         if needed:
@@ -170,7 +169,7 @@ def keycloak_home() -> tuple[Path | None, str]:
 
 def _install(directory: Path) -> subprocess.CompletedProcess[str]:
     shutil.rmtree(directory / "target", ignore_errors=True)
-    goal = "org.apache.maven.plugins:maven-dependency-plugin:3.8.1:unpack"
+    goal = "org.apache.maven.plugins:maven-dependency-plugin:3.11.0:unpack"
     done = _run(["mvn", "-q", "-B", goal], directory)
     if done.returncode != 0:
         return done

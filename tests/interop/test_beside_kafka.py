@@ -1,6 +1,5 @@
 """This broker beside Apache Kafka 4.4: the settings in its jars, its dead letters, and its refusals."""
 
-import shutil
 import subprocess
 from collections import defaultdict
 from pathlib import Path
@@ -12,7 +11,7 @@ from rivven.cluster.metadata.config_changes import REFUSED
 from rivven.cluster.metadata.group_configs import GROUP_SETTINGS
 from rivven.cluster.metadata.topic_settings import KNOWN
 from rivven.config.broker_settings import ASSIGNMENT_INTERVALS, BROKER_SETTINGS
-from tests.interop.programs import CLIENTS
+from tests.interop.programs import CLIENTS, missing_java
 from tests.shipped.apache_kafka import ApacheKafka
 from tests.shipped.broker import ShippedBroker
 from tests.shipped.connection import Connection
@@ -20,7 +19,7 @@ from tests.shipped.connection import Connection
 pytestmark = [
     pytest.mark.nightly,
     pytest.mark.timeout(900),
-    pytest.mark.skipif(not all(map(shutil.which, ("javac", "mvn"))), reason="Java is not installed"),
+    pytest.mark.skipif(bool(missing_java()), reason=missing_java()),
 ]
 
 MANUAL = Path(__file__).parents[2] / "docs/reference/configuration.md"

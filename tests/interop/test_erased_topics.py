@@ -11,7 +11,7 @@ import kafka
 import pytest
 
 from tests.conformance.client import Client, fresh
-from tests.interop.programs import CLIENTS, PLATFORMATIC_NODE
+from tests.interop.programs import CLIENTS
 from tests.shipped.broker import ShippedBroker
 from tests.shipped.erasures import ERASABLE, NO_WAIT, erase, let_erase, plant_gaps, stored_batches
 from tests.shipped.tenants import api_of
@@ -129,10 +129,8 @@ def test_java_client_reads_across_erasure_gaps(erased, fetch_bytes, isolation, j
 
 @pytest.mark.parametrize("client", ["kafkajs", "platformatic", "platformatic1"])
 def test_nodejs_clients_read_across_erasure_gaps(erased, fetch_bytes, isolation, node, client):
-    if client != "kafkajs" and node.version() < PLATFORMATIC_NODE:
-        pytest.skip(f"@platformatic/kafka needs Node.js {PLATFORMATIC_NODE}, this is {node.version()}")
-    if client != "kafkajs" and isolation == "read_committed":
-        pytest.xfail("@platformatic/kafka returns some aborted records, also without gaps")
+    if client == "platformatic1" and isolation == "read_committed":
+        pytest.xfail("@platformatic/kafka 1 returns some aborted records, also without gaps")
     values = erased.values(isolation)
     asked = {"topic": erased.topic, "group": fresh("g"), "count": len(values)}
     read = node.run(client, "consume", erased.connection, isolation=isolation, bytes=fetch_bytes, **asked)

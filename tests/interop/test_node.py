@@ -9,7 +9,7 @@ import pytest
 
 from tests.interop.disk import codecs_on_disk
 from tests.interop.groups import SIZES, assert_history
-from tests.interop.programs import PLATFORMATIC_NODE, NodePrograms
+from tests.interop.programs import NodePrograms
 from tests.interop.reference import Reference
 from tests.interop.samples import CODECS, Sample, samples
 from tests.shipped.broker import ShippedBroker
@@ -20,13 +20,6 @@ pytestmark = pytest.mark.nightly
 PARTITIONS = 6
 
 each_client = pytest.mark.parametrize("client", ["kafkajs", "platformatic"])
-
-
-@pytest.fixture(autouse=True)
-def _node_is_new_enough(node: NodePrograms, request: pytest.FixtureRequest) -> None:
-    client = request.node.callspec.params.get("client")
-    if client != "kafkajs" and node.version() < PLATFORMATIC_NODE:
-        pytest.skip(f"@platformatic/kafka needs Node.js {PLATFORMATIC_NODE}, this is {node.version()}")
 
 
 @pytest.mark.parametrize("client", ["kafkajs", "platformatic", "platformatic1"])

@@ -131,7 +131,7 @@ def test_franz_go_client_registers_checks_and_deletes_schemas_in_a_cluster(clust
 
 @pytest.mark.nightly
 def test_nodejs_client_round_trips_all_schema_formats_through_a_cluster_registry(cluster, node):
-    seen = run([node._node, "registry.mjs"], cluster, CLIENTS / "node")
+    seen = run(["node", "registry.mjs"], cluster, CLIENTS / "node")
     assert seen == {kind: {"value": 7, "latest": True} for kind in ("AVRO", "JSON", "PROTOBUF")}
 
 

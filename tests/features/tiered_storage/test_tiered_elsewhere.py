@@ -29,8 +29,7 @@ def test_kafka_tools_tier_a_topic_read_all_its_records_and_turn_tiering_off(java
     def run(tool, arguments, *, fails=False):
         file = broker.connection().java_file(tmp_path / "command.properties")
         where = ["--bootstrap-server", broker.connection().bootstrap, "--command-config", str(file)]
-        main = tool if tool.startswith("kafka.") else f"org.apache.kafka.tools.{tool}"
-        done = java.tool(main, *where, *arguments.split())
+        done = java.tool(f"org.apache.kafka.tools.{tool}", *where, *arguments.split())
         assert bool(done.returncode) == fails, done.stdout + done.stderr
         return done.stdout + done.stderr
 
@@ -52,8 +51,8 @@ def test_kafka_tools_tier_a_topic_read_all_its_records_and_turn_tiering_off(java
         assert re.findall(rb"(?m)^\d+$", run("consumer.ConsoleConsumer", reading).encode()) == VALUES
 
         turn_off = "--alter --topic orders --add-config remote.storage.enable=false"
-        assert "remote.log.delete.on.disable" in run("kafka.admin.ConfigCommand", turn_off, fails=True)
-        run("kafka.admin.ConfigCommand", f"{turn_off},remote.log.delete.on.disable=true")
+        assert "remote.log.delete.on.disable" in run("ConfigCommand", turn_off, fails=True)
+        run("ConfigCommand", f"{turn_off},remote.log.delete.on.disable=true")
         broker.until(lambda: client.list_offset("orders", -2).offset == base)
 
 

@@ -11,13 +11,13 @@
       <plugin>
         <groupId>org.apache.maven.plugins</groupId>
         <artifactId>maven-dependency-plugin</artifactId>
-        <version>3.8.1</version>
+        <version>3.11.0</version>
         <configuration>
           <artifactItems>
             <artifactItem>
               <groupId>org.keycloak</groupId>
               <artifactId>keycloak-quarkus-dist</artifactId>
-              <version>26.4.7</version>
+              <version>26.7.3</version>
               <type>zip</type>
               <outputDirectory>target</outputDirectory>
             </artifactItem>

@@ -1,5 +1,5 @@
 <?xml version="1.0" encoding="UTF-8"?>
-<!-- Kafka's own command line classes; `kafka_2.13` is there for ConfigCommand alone. -->
+<!-- Kafka's own command line classes; `kafka_2.13` is the broker that tests compare with. -->
 <project>
   <modelVersion>4.0.0</modelVersion>
   <groupId>rivven.interop</groupId>
@@ -9,7 +9,7 @@
     <dependency>
       <groupId>org.apache.kafka</groupId>
       <artifactId>kafka-tools</artifactId>
-      <version>4.3.1</version>
+      <version>4.4.0</version>
       <exclusions>
         <exclusion>
           <groupId>org.apache.kafka</groupId>
@@ -20,7 +20,7 @@
     <dependency>
       <groupId>org.apache.kafka</groupId>
       <artifactId>kafka_2.13</artifactId>
-      <version>4.3.1</version>
+      <version>4.4.0</version>
     </dependency>
   </dependencies>
 </project>
