@@ -26,6 +26,7 @@ GOLDEN = ROOT / "tests/golden/postgres/debezium.jsonl"
 PLACES = ("txId", "lsn", "ts_ms", "ts_us", "ts_ns")
 OURS = {
     "numeric(5,-2)": ["MAw=", "AA=="],
+    "varbit(1)": [True, False],
     "name": ["plain"],
     "hstore": ["{}", '{"a":"1","é":"NULL","b \\" c":null}'],
     "integer[]": [[], [1, None, 3], [1, 2], [[1, 2], [3, 4]]],

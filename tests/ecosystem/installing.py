@@ -6,7 +6,6 @@ A missing system package skips the test. A download or compilation that fails is
 from __future__ import annotations
 
 import os
-import re
 import shutil
 import subprocess
 import sys
@@ -14,7 +13,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.deployment.programs import installed
+from tests.interop.programs import JAVA_RELEASE, missing_java
 
 TOOLS = Path(__file__).parent / "tools"
 INSTALLED = Path(__file__).parents[2] / "build/ecosystem"
@@ -33,7 +32,7 @@ def jars(tool):
     options = [f"--file={TOOLS / tool}", "-DincludeScope=runtime", f"-DoutputDirectory={target}"]
     commands = [_maven("copy-dependencies", *options)]
     if sources := sorted((TOOLS / tool).glob("*.java")):
-        javac = [program("javac", "default-jdk-headless"), *(f"-J{option}" for option in SMALL_JVM)]
+        javac = ["javac", f"--release={JAVA_RELEASE}", *(f"-J{option}" for option in SMALL_JVM)]
         commands.append([*javac, "-d", target, "-cp", target / "*", *sources])
     return _install(tool, commands)
 
@@ -44,10 +43,9 @@ def java_command(tool, main, *arguments):
 
 
 def apicurio_command():
-    java = _java_from(21)
     unpack = _maven("unpack", f"-Dartifact={APICURIO}", f"-DoutputDirectory={INSTALLED / 'apicurio'}")
     jar = _install("apicurio", [unpack]) / "quarkus-run.jar"
-    return [java, *SMALL_JVM, "-Dquarkus.config.locations=registry.properties", "-jar", jar]
+    return ["java", *SMALL_JVM, "-Dquarkus.config.locations=registry.properties", "-jar", jar]
 
 
 def python_with(tool):
@@ -59,17 +57,10 @@ def python_with(tool):
 
 
 def _maven(goal, *options):
-    plugin = "org.apache.maven.plugins:maven-dependency-plugin:3.8.1"
-    return [program("mvn", "maven"), "-q", "-B", f"{plugin}:{goal}", *options]
-
-
-def _java_from(version):
-    default = Path(program("java", "default-jdk-headless")).resolve().parents[1]
-    for release in [*default.glob("release"), *sorted(default.parent.glob("*/release"))]:
-        found = re.search(r'JAVA_VERSION="(\d+)', release.read_text())
-        if found and int(found[1]) >= version:
-            return release.parent / "bin/java"
-    return installed(f"openjdk-{version}") / "bin/java"  # Debian 12 has only Java 17.
+    if reason := missing_java():
+        pytest.skip(reason)
+    plugin = "org.apache.maven.plugins:maven-dependency-plugin:3.11.0"
+    return ["mvn", "-q", "-B", f"{plugin}:{goal}", *options]
 
 
 def _install(tool, commands):

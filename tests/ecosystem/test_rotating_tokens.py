@@ -12,7 +12,7 @@ import pytest
 from tests.architecture.source import ROOT
 from tests.conformance.bearer import LISTENER
 from tests.deployment.programs import run
-from tests.ecosystem.installing import SMALL_JVM, jars, program
+from tests.ecosystem.installing import SMALL_JVM, jars
 from tests.shipped.broker import ShippedBroker
 from tests.shipped.command import RIVVEN
 from tests.shipped.service_accounts import ScriptedCluster, project
@@ -86,7 +86,7 @@ def broker(cluster, tmp_path):
 
 def test_java_outlives_its_first_token_from_4_1_on_or_with_the_documented_handler(broker, cluster, tmp_path):
     old, new, classes = jars("clients_3_9"), jars("clients_4_1"), tmp_path / "classes"
-    run(program("javac", "default-jdk-headless"), "-d", classes, "-cp", old / "*", *SOURCES)
+    run("javac", "-d", classes, "-cp", old / "*", *SOURCES)
     own, token = broker.connection(), tmp_path / "pod/token"
     recipe = RECIPE.replace("rivven.default.svc:9092", own.bootstrap)
     recipe = recipe.replace("/etc/rivven-ca/ca.crt", str(own.ca)).replace("/var/run/rivven/token", str(token))

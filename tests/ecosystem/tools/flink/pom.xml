@@ -1,5 +1,6 @@
 <?xml version="1.0" encoding="UTF-8"?>
-<!-- Flink, which runs inside the job's own process, and its Kafka connector. -->
+<!-- Flink, which runs inside the job's own process, and its Kafka connector.
+     Flink stays at the newest series for which the connector is released. -->
 <project>
   <modelVersion>4.0.0</modelVersion>
   <groupId>rivven.ecosystem</groupId>
