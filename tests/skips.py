@@ -11,10 +11,10 @@ from collections import Counter
 import pytest
 
 _REMEDIES = {
-    "Rust": "the Raft engine of clusters needs cargo 1.85 or newer, and a C compiler",
+    "Rust": "the Raft engine of clusters needs cargo 1.100 or newer, and a C compiler",
     "a C compiler": "Debian's packages gcc and python3-dev",
-    "Java": "Debian's packages default-jdk-headless and maven",
-    "Node.js": "Debian's packages nodejs and npm",
+    "Java": "the tests need a JDK 25 or newer, and Maven",
+    "Node.js": "the tests need version 26 or newer, and npm",
     "PostgreSQL": "Debian's package postgresql",
     "python-ldap": "it compiles with Debian's packages gcc, python3-dev, libldap-dev and libsasl2-dev",
     "mkfs.ext4": "Debian's package e2fsprogs",

@@ -48,11 +48,11 @@ def apicurio_command():
     return ["java", *SMALL_JVM, "-Dquarkus.config.locations=registry.properties", "-jar", jar]
 
 
-def python_with(tool):
+def python_with(tool, base=sys.executable):
     """A tool with a lock has its own environment, because its versions need not fit the project's."""
     python = INSTALLED / tool / "bin/python"
     pip = [python, "-m", "pip", "--disable-pip-version-check", "install", "--require-hashes", "--no-deps"]
-    _install(tool, [[sys.executable, "-m", "venv", "."], [*pip, "-r", TOOLS / tool / "requirements.lock"]])
+    _install(tool, [[base, "-m", "venv", "."], [*pip, "-r", TOOLS / tool / "requirements.lock"]])
     return python
 
 

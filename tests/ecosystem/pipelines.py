@@ -3,13 +3,11 @@
 from __future__ import annotations
 
 import json
-import sys
 from collections.abc import Callable
 from dataclasses import dataclass
 from pathlib import Path
 
-import pytest
-
+from tests.deployment.programs import installed
 from tests.ecosystem.installing import java_command, python_with
 from tests.ecosystem.manual import rights
 
@@ -31,10 +29,9 @@ def _set_up(manual, user, headings, source, values, sink):
 
 
 def bytewax(manual):
-    if sys.version_info >= (3, 13):
-        pytest.skip("Bytewax has no wheel for this Python")
     needed = _set_up(manual, "bytewax", ["Bytewax"], "readings", ["95", "20", "99"], "alerts")
-    command = [python_with("bytewax"), "-m", "bytewax.run", "alerts"]
+    python = installed("python-3.12") / "bin/python"  # Bytewax has no wheel for a newer one.
+    command = [python_with("bytewax", python), "-m", "bytewax.run", "alerts"]
     return Pipeline(command, needed, lambda: manual.topics.values("alerts")[-2:] == ["95", "99"])
 
 
