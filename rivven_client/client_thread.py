@@ -26,6 +26,22 @@ def in_thread(function: Callable[[], Result]) -> Future[Result]:
     return answer
 
 
+def on_loop(future: Future[Result]) -> asyncio.Future[Result]:
+    """Like `asyncio.wrap_future`, but also under gevent.
+
+    There, a thread is a greenlet. Newer versions of Python take it for the loop's own thread, and do not wake
+    the loop for its result.
+    """
+    loop, wrapped = asyncio.get_running_loop(), asyncio.wrap_future(future)
+
+    def wake(_: object) -> None:
+        with suppress(RuntimeError):  # The loop has been closed meanwhile.
+            loop.call_soon_threadsafe(lambda: None)
+
+    future.add_done_callback(wake)
+    return wrapped
+
+
 def _run_into_future(answer: Future[Result], function: Callable[[], Result]) -> None:
     try:
         answer.set_result(function())

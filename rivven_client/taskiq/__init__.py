@@ -14,6 +14,7 @@ from collections.abc import AsyncGenerator, Mapping
 from typing import Any, Self, Unpack, cast
 
 from rivven_client.arguments import check, check_options
+from rivven_client.client_thread import on_loop
 from rivven_client.credentials import Login
 from rivven_client.failures import FailureKind, Refused, WrongArgument
 from rivven_client.jobs import WorkerOptions, check_worker_arguments
@@ -151,7 +152,7 @@ class RivvenBroker(QueueBroker):
             await super().shutdown()
         finally:
             if (closed := self._sender.disconnect()) is not None:
-                await asyncio.wait([asyncio.wrap_future(closed)], timeout=CLOSE_S)
+                await asyncio.wait([on_loop(closed)], timeout=CLOSE_S)
 
     async def _wait_for_last_worker(self) -> None:
         """Taskiq waits for the worker when it closes `listen`, unless a wrapper leaves that to the garbage

@@ -8,7 +8,6 @@ broker's answer. Messages that arrive meanwhile go together, in the order of the
 
 from __future__ import annotations
 
-import asyncio
 import queue
 import weakref
 from collections.abc import Mapping
@@ -16,7 +15,7 @@ from concurrent.futures import FIRST_COMPLETED, Future, wait
 from functools import partial
 from typing import TYPE_CHECKING, Any, NamedTuple, cast
 
-from rivven_client.client_thread import in_thread
+from rivven_client.client_thread import in_thread, on_loop
 from rivven_client.credentials import Login
 from rivven_client.failures import ClientFailed, FailureKind, OutcomeUnknown, Refused
 from rivven_client.fork_and_exit import notice_fork, register_after_fork, register_at_exit
@@ -152,7 +151,7 @@ class TaskSender:
                 self._end_thread = weakref.finalize(self, self._thread.inbox.put, None)
                 self._end_thread.atexit = False  # The program's own exit handlers may still send.
             self._thread.inbox.put(record)
-        await asyncio.wrap_future(record.stored)
+        await on_loop(record.stored)
 
     def disconnect(self) -> Future[None] | None:
         """Lets the connection end once its records are answered, and returns the future of that, if any."""
