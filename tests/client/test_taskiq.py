@@ -755,7 +755,7 @@ def test_taskiq_settings_that_would_lose_jobs_are_refused(monkeypatch):
 
 
 PROGRAM = """
-import asyncio, json, os, threading, time
+import asyncio, json, logging, os, threading, time
 from pathlib import Path
 
 from taskiq import TaskiqScheduler
@@ -763,6 +763,7 @@ from taskiq.schedule_sources import LabelScheduleSource
 
 from rivven_client.taskiq import RivvenBroker
 
+logging.basicConfig(level=logging.INFO)  # Taskiq does not in a child of the fork server, as on Python 3.14.
 broker = RivvenBroker(**json.loads(os.environ["OPTIONS"]))
 scheduler = TaskiqScheduler(broker, [LabelScheduleSource(broker)])
 

@@ -84,9 +84,8 @@ class FakeCloudKms(ScriptedServer):
         if request.path == "/token":
             assert request.body["grant_type"] == "urn:ietf:params:oauth:grant-type:jwt-bearer"
             audience = "https://oauth2.googleapis.com/token"
-            claims = jwt.decode(
-                request.body["assertion"], account_key().public_key(), ["RS256"], audience=audience
-            )
+            key = jwt.PyJWK.from_json(jwt.algorithms.RSAAlgorithm.to_jwk(account_key().public_key()))
+            claims = jwt.decode(request.body["assertion"], key, ["RS256"], audience=audience)
             assert claims["scope"] == "https://www.googleapis.com/auth/cloudkms"
             self.tokens.append(f"access-{os.urandom(8).hex()}")
             return 200, {"access_token": self.tokens[-1], "expires_in": 3599, "token_type": "Bearer"}
