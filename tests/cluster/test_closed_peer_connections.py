@@ -50,7 +50,10 @@ def test_connections_to_a_node_that_stops_dies_or_hangs_are_freed(tmp_path, setu
         other = cluster.add(2)
 
         def hang_and_die():
+            downs = node.logged().count("node 2 is down")
             other.signal(signal.SIGSTOP)
+            # A census stalls the node, and a node that stalls does not blame its peers for their silence.
+            node.until(lambda: node.logged().count("node 2 is down") > downs)
             node.until(lambda: not take_census(node).alive["PeerCaller"])
             node.until(lambda: take_census(node).alive["PeerLogin"])  # It dials again, and gets no answer.
             other.kill()
