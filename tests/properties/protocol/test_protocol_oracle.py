@@ -26,13 +26,8 @@ FILLED = examples(10)
 """Random instances of each (message, version)."""
 
 
-NEWER_THAN_KIO = {(18, 5), (42, 3), (88, 1), (89, 1)}
-
-
 def _oracle_class(layout: Layout) -> Any:
     key = layout.message.__api_key__  # type: ignore[attr-defined]
-    if (key, layout.version) in NEWER_THAN_KIO:
-        pytest.skip("kio does not have this version of Kafka 4.4; the Java client's tests use it")
     load = (
         kio_index.load_request_schema
         if issubclass(layout.message, m.Request)
@@ -42,9 +37,11 @@ def _oracle_class(layout: Layout) -> Any:
 
 
 def _our_name(name: str, struct: type[Struct]) -> str:
-    """kio drops the unit of durations, and Kafka 4.4 has renamed one field."""
+    """kio drops the unit of durations, and has Kafka 4.4's name for a field of TxnOffsetCommit."""
     names = {field.name for field in struct.__fields__}
-    return next((each for each in (f"{name}_legacy", name) if each in names), f"{name}_ms")
+    return next(
+        (each for each in (name, name.removesuffix("_or_member_epoch")) if each in names), f"{name}_ms"
+    )
 
 
 def _to_oracle(value: Any, annotation: Any, default: Any) -> Any:

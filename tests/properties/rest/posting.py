@@ -25,7 +25,8 @@ WRONG_TYPES = (
     ";",
 )
 WRONG_ENVELOPES = (b"{}", b'{"records":null}', b'{"records":{}}', b'{"records":[7]}', b'{"records":[[]]}')
-UNREADABLE_VALUES = (b"[" * 50_000 + b"]" * 50_000, b'"\\ud800"', b'"\xed\xa0\x80"', b"NaN", b"01", b'"\n"')
+TOO_DEEP = b"[" * 50_000 + b"]" * 50_000
+UNREADABLE_VALUES = (TOO_DEEP, b'"\\ud800"', b'"\xed\xa0\x80"', b"NaN", b"01", b'"\n"')
 
 
 class Posting(Scenario):
@@ -95,7 +96,8 @@ class Posting(Scenario):
     @step()
     def post_unreadable_value(self):
         body = b'{"records":[{"value":null},{"value":%b}]}' % self.pick(UNREADABLE_VALUES)
-        assert_refused(self._post("", body, media_type("json")), "body")
+        # Whether the parser or the check of the record meets that depth depends on the version of Python.
+        assert_refused(self._post("", body, media_type("json")), "nested" if TOO_DEEP in body else "body")
 
     @step()
     def post_wrong_type(self):
