@@ -1,7 +1,9 @@
 """A read of unencrypted batches reports a wrong checksum or offset, and neither returns nor skips a batch."""
 
+import errno
 import struct
 from contextlib import suppress
+from dataclasses import replace
 
 import pytest
 
@@ -10,7 +12,8 @@ from rivven.errors import StorageFailed
 from rivven.log.batch_search import READ_BYTES_MIN, ReadRequest, check_batches, read_batches
 from rivven.log.segment_scan import BatchDamaged
 from rivven.records.batch import iterate_batches, patch_offset_and_epoch
-from tests.unit.log.harness import DIRECTORY, batch_of, broker
+from rivven.testing.files import Fault
+from tests.unit.log.harness import DIRECTORY, LIMITS, batch_of, broker
 
 LENGTH_AT, LAST_OFFSET_DELTA_AT = 8, 23
 
@@ -108,3 +111,24 @@ def test_damaged_base_offset_takes_the_log_offline_before_a_record_is_skipped(ch
             assert firsts == list(range(len(firsts)))
             assert len(firsts) <= damaged
             assert "offset" in second.log.offline_reason
+
+
+def test_read_during_the_rollback_of_a_new_segment_reports_no_damage(monkeypatch):
+    limits = replace(LIMITS, thread_write_bytes=1000)
+    with broker(config=TopicConfig(segment_bytes=2000), limits=limits) as node:
+        node.commit(batch_of(bytes(500)))
+        node.append(batch_of(bytes(1100)))
+        node.append(batch_of(bytes(1100)))
+        node.files.faults.append(Fault("write", errno.ENOSPC, path=".log"))
+
+        async def late(_threads, _worker, job):
+            """The writes fail, and others take their offsets in the old segment, before the thread reads."""
+            monkeypatch.undo()
+            node.settle()
+            node.files.faults.clear()
+            node.commit(batch_of(b"a", b"b"))
+            return job()
+
+        monkeypatch.setattr("rivven.log.reader.run_on_worker", late)
+        assert node.run(node.log.reader.read_from_disk(0, 1 << 20, 1, at_least_one=True)).next_offset == 1
+        assert node.log.online
