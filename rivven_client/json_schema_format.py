@@ -26,6 +26,9 @@ if TYPE_CHECKING:
 Value = TypeVar("Value")
 Model = TypeVar("Model", bound="BaseModel")
 
+_NESTING_MAX = 1000
+"""The validator recurses without a limit, and crashes the process at depths that Python's parser accepts."""
+
 _BASE = "schema:///"
 """The base URI against which a JSON Schema's relative references are resolved.
 
@@ -104,12 +107,26 @@ class JsonSchema(RegistryFormat[Value]):
 
     def _load(self, payload: bytes) -> Any:
         value = json.loads(payload, parse_constant=_reject_non_finite)
-        if self._validator is not None and not self._validator.is_valid(value):
+        if self._validator is None:
+            return value
+        if len(payload) > 2 * _NESTING_MAX and payload.count(b"[") + payload.count(b"{") > _NESTING_MAX:
+            _check_nesting(value)
+        if not self._validator.is_valid(value):
             error = next(self._validator.iter_errors(value))  # Its message would reveal the value.
             missing = [error.kind.property] if error.kind.name == "required" else []
             field = "/" + "/".join(map(str, [*error.instance_path, *missing]))
             raise ValueError(f"the field {field} breaks the schema's {error.kind.name} rule")
         return value
+
+
+def _check_nesting(value: Any) -> None:
+    level = [value]
+    for _ in range(_NESTING_MAX + 1):
+        containers = [each for each in level if isinstance(each, list | dict)]
+        if not containers:
+            return
+        level = [item for each in containers for item in (each.values() if isinstance(each, dict) else each)]
+    raise ValueError(f"the value has more than {_NESTING_MAX} levels of nesting")
 
 
 def _reject_non_finite(name: str) -> None:
