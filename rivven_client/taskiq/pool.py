@@ -75,7 +75,7 @@ class WatchedPool(GuardedPool):
         return future
 
     def kill_processes(self) -> None:
-        """A broken pool only sends them SIGTERM, which they ignore with the handler inherited from Taskiq."""
+        """A broken pool only sends them SIGTERM, which a forked one ignores with Taskiq's handler."""
         for process in self._processes:
             process.kill()
 
