@@ -15,6 +15,7 @@ import multiprocessing
 from collections.abc import Callable
 from concurrent.futures import Executor, Future
 from concurrent.futures.process import BrokenProcessPool
+from contextlib import suppress
 from functools import partial
 from multiprocessing.process import BaseProcess
 from typing import Any, TypeVar, cast
@@ -70,9 +71,20 @@ class WatchedPool(GuardedPool):
         except BrokenProcessPool:
             self._has_failed_a_call = True
             raise
-        self._processes.update(set(multiprocessing.active_children()) - earlier)
+        if self._note_processes(earlier) and not self.is_broken:
+            # Unless it forks, the pool starts a process after it has woken the thread that watches them. That
+            # thread would miss the new one's death until the next call, so here is one.
+            with suppress(BrokenProcessPool):
+                cast(Executor, self.pool).submit(int)
+            self._note_processes(earlier)
         future.add_done_callback(self._note_outcome)  # It is the first, so it runs before Taskiq's.
         return future
+
+    def _note_processes(self, earlier: set[BaseProcess]) -> bool:
+        """Takes the children that are not in `earlier` for the pool's. Returns whether there are any."""
+        started = set(multiprocessing.active_children()) - earlier
+        self._processes.update(started)
+        return bool(started)
 
     def kill_processes(self) -> None:
         """A broken pool only sends them SIGTERM, which a forked one ignores with Taskiq's handler."""
