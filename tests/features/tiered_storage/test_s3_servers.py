@@ -7,7 +7,6 @@ import sys
 import threading
 import time
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
-from itertools import groupby
 from urllib.parse import parse_qsl, urlsplit
 
 import pytest
@@ -188,8 +187,8 @@ async def test_bucket_client_picks_up_renewed_credentials(s3, bucket, tmp_path, 
         s3.expired.add(user)
         with pytest.raises(Denied, match="ExpiredToken"):
             await bucket.list("")
-    # boto3 itself repeats a request that is refused as expired.
-    assert [user for user, _ in groupby(s3.users)] == ["OLD", "NEW", "FIRST", "SECOND"]
+    # Each has one request that succeeds, and boto3's three attempts of the one that is refused as expired.
+    assert s3.users == ["OLD", "NEW", *4 * ["FIRST"], *4 * ["SECOND"]]
 
 
 async def test_rate_limited_s3_write_is_distinguished_from_an_outage(s3, bucket):

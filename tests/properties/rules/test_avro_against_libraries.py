@@ -121,6 +121,15 @@ def test_avro_masking_changes_only_selected_fields_even_in_damaged_values(seed):
                 check_masks(read(parsed, tried), read(parsed, tried if result is None else result), names)
 
 
+def test_avro_fixed_type_of_size_0_is_read_and_masks_reach_the_field_behind_it():
+    """fastavro refuses that size, so the generated schemas lack it."""
+    empty = {"name": "empty", "type": {"type": "fixed", "name": "Empty", "size": 0}}
+    schema = {"type": "record", "name": "R", "fields": [empty, {"name": "secret", "type": "string"}]}
+    text, payload = source(ours.parse(source(schema), False).text), written("string", "canary")
+    assert ours.encode(text, ours.decode(text, payload)) == payload
+    assert walk(walker(schema, fields=("secret",)), payload) == written("string", "****")
+
+
 def changed(rng, schema):
     if isinstance(schema, list):
         return [changed(rng, each) for each in schema if rng.random() > 0.03]
