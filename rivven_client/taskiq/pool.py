@@ -71,14 +71,21 @@ class WatchedPool(GuardedPool):
         except BrokenProcessPool:
             self._has_failed_a_call = True
             raise
-        if self._note_processes(earlier) and not self.is_broken:
-            # Unless it forks, the pool starts a process after it has woken the thread that watches them. That
-            # thread would miss the new one's death until the next call, so here is one.
-            with suppress(BrokenProcessPool):
-                cast(Executor, self.pool).submit(int)
+        if self._note_processes(earlier) and multiprocessing.get_start_method() != "fork":
+            self._wake_watcher()
             self._note_processes(earlier)
         future.add_done_callback(self._note_outcome)  # It is the first, so it runs before Taskiq's.
         return future
+
+    def _wake_watcher(self) -> None:
+        """Unless it forks, the pool starts a process after it has woken the thread that watches them. That
+        thread would miss the new one's death until the next call, or until another process ends.
+        """
+        if self.is_broken:
+            self.kill_processes()
+            return
+        with suppress(BrokenProcessPool):
+            cast(Executor, self.pool).submit(int)
 
     def _note_processes(self, earlier: set[BaseProcess]) -> bool:
         """Takes the children that are not in `earlier` for the pool's. Returns whether there are any."""
