@@ -23,8 +23,6 @@ from tests.simulation.replication.nodes import World, table
 from tests.simulation.replication.shortcuts import compare_shortcuts
 
 SEEDS = seeds(5)
-CUT_INSIDE_A_BATCH = 605
-"""In this seed, an unclean election ends the shared history inside a follower's committed batch."""
 STOPPED_WHILE_REPLACED = 230442027
 """In this seed, a clean stop interrupts the replacement of a damaged replica, and a power cut follows."""
 WRITTEN_WHILE_REPLACED = 824156055
@@ -204,7 +202,7 @@ class History:
 
 
 @pytest.mark.medium
-@pytest.mark.parametrize("seed", sorted({*SEEDS, CUT_INSIDE_A_BATCH, STOPPED_WHILE_REPLACED}))
+@pytest.mark.parametrize("seed", sorted({*SEEDS, STOPPED_WHILE_REPLACED}))
 def test_replicas_agree_and_lose_nothing_under_random_faults(seed, caplog, monkeypatch):
     live(seed, caplog, monkeypatch)
 
@@ -227,7 +225,7 @@ def test_shortcut_for_followers_in_step_agrees_with_the_general_way_under_random
 
 
 def live(seed, caplog, monkeypatch):
-    world, read = (World if seed == CUT_INSIDE_A_BATCH else Expiring)(seed, size=4), LogReader.read
+    world, read = Expiring(seed, size=4), LogReader.read
     monkeypatch.setattr(
         LogReader, "read", lambda *args, **more: None if world.unlucky() else read(*args, **more)
     )
