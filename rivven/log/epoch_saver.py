@@ -16,6 +16,7 @@ from __future__ import annotations
 import asyncio
 import logging
 from collections.abc import Mapping
+from contextlib import suppress
 from functools import partial
 from itertools import islice
 from typing import Protocol
@@ -78,6 +79,15 @@ class EpochSaver:
             await self._running.wait()
             if self._disk_full:
                 raise DiskFull
+
+    async def flush_unless_full(self) -> None:
+        """Like `flush`, but a full disk is left to the timer's retries, and raises nothing.
+
+        A caller that visits thousands of logs would otherwise repeat the failing job for each.
+        """
+        if not self._disk_full:
+            with suppress(DiskFull):
+                await self.flush()
 
     def close(self) -> None:
         self._closed = True

@@ -23,7 +23,7 @@ from functools import partial
 
 from rivven.config.settings import LONG_MAX
 from rivven.core.timestamp_ages import Ages
-from rivven.errors import DiskFull, OffsetOutOfRange, StorageFailed
+from rivven.errors import OffsetOutOfRange, StorageFailed
 from rivven.log.partition_log import PartitionLog
 from rivven.log.producers import ProducerEntry
 from rivven.log.segment import UNKNOWN_TIMESTAMP, Segment
@@ -72,8 +72,7 @@ async def delete_expired(log: PartitionLog, expiry_ms: int, remote_end: int | No
     await log.wait_to_open()
     if log.epochs_to_save() is not None:
         # Nothing is deleted until they are saved, and the next pass may be minutes away.
-        with suppress(DiskFull):
-            await log.context.epoch_saver.flush()
+        await log.context.epoch_saver.flush_unless_full()
     if log.deleted or not log.online or log.truncating:
         return 0
     loaded = log.usable()
