@@ -59,7 +59,9 @@ class SingleWorld(TieredWorld):
 
     async def whole(self):
         def is_whole(index, name):
-            return (copy := self.leader(index, name)) and copy.high_watermark == copy.log_end_offset
+            copy = self.leader(index, name)
+            is_current = copy and copy.topic_id == topics[name].topic_id  # The topic may have been made anew.
+            return is_current and copy.high_watermark == copy.log_end_offset
 
         topics = self.image.topics
         await self.until(

@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from contextlib import suppress
+import asyncio
+from contextlib import nullcontext, suppress
 
 import pytest
 from msgspec.structs import replace
@@ -18,7 +19,7 @@ from rivven.remote.remote_log import RemoteLog
 from rivven.remote.store import RemoteStore
 from rivven.testing.bucket import FakeBucket
 from tests.seeds import seeds
-from tests.simulation.clocks import NodeClocks, believe_every_machine
+from tests.simulation.clocks import believe_every_machine
 from tests.simulation.log.logged import with_wal_everywhere
 from tests.simulation.tiering.history import History
 from tests.simulation.tiering.single import SingleWorld
@@ -195,12 +196,20 @@ def test_tiering_simulation_fails_if_a_wrong_clock_is_trusted(monkeypatch, kind)
             live(seed, kind)
 
 
-@pytest.mark.nightly
-def test_tiering_simulation_detects_an_upload_of_records_that_a_power_cut_loses(monkeypatch):
-    monkeypatch.setattr(NodeClocks, "wander", lambda _: None)  # The case is rare, and in these histories.
-    monkeypatch.setattr(
-        remote_log, "uploadable_end", _up_to(lambda log: log.stable_end(log.high_watermark()))
-    )
-    with pytest.raises(AssertionError, match=r"diverged|the log lacks"):
-        for seed in range(2, 180, 3):
-            live(seed, SingleWorld)
+@pytest.mark.medium
+@pytest.mark.parametrize("with_the_rule", [True, False])
+def test_records_that_a_power_cut_could_lose_are_not_uploaded(with_the_rule, monkeypatch):
+    async def scenario(world):
+        await world.topic((1,), remote_storage_enable="true", flush_messages=20, flush_ms=3_600_000)
+        leader, log = world.leader(), world.leader().log
+        await leader.wait_committed(world.append(leader, (b"key", bytes(7000))))  # Enough for an object.
+        await asyncio.sleep(2)
+        assert (log.durable_end, log.committed_end) == (0, 1)
+        assert not (world.head() and world.head().end), "the bucket is ahead of the disk"
+        await log.writer.flush()
+        await world.until(lambda: world.head() and world.head().end == 1)
+
+    if not with_the_rule:
+        monkeypatch.setattr(remote_log, "uploadable_end", _up_to(lambda log: log.committed_end))
+    with nullcontext() if with_the_rule else pytest.raises(AssertionError, match="ahead of the disk"):
+        SingleWorld(0, backup=False).run(scenario)
