@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import asyncio
-from contextlib import suppress
+from contextlib import nullcontext, suppress
 from functools import partial
 from uuid import UUID
 
@@ -801,11 +801,31 @@ def test_mirror_simulation_detects_each_disabled_safety_rule(rule, monkeypatch):
             simulate(scenario, seed)
 
 
-@pytest.mark.nightly
-def test_mirror_simulation_fails_if_a_promotion_does_not_wait_for_followers(monkeypatch):
-    """In this rare seed, a follower keeps the copies of an earlier leader, and then leads."""
-    monkeypatch.setattr(MirrorWorld, "wanders", False)
-    simulate("promotion", seed := 1899)
-    monkeypatch.setattr(Replica, "follower_end", lambda replica, _: replica.log_end_offset)
-    with pytest.raises(AssertionError, match=f"^{OPEN_TRANSACTION}"):
-        simulate("promotion", seed)
+@pytest.mark.medium
+@pytest.mark.parametrize("waits", [True, False])
+def test_promotion_waits_for_a_follower_that_has_the_copies_of_an_earlier_leader(waits, monkeypatch):
+    async def scenario(world):
+        source = ModelPartition(world, HOUR_MS)
+        source.produce(producer=-1)
+        await world.mirror("t", source, min_insync_replicas=1)
+        await world.until(lambda: world.copy(2).high_watermark == source.end)
+        # Node 3 gets the beginning of a transaction, and node 2, which leads next, does not.
+        world.cut = {(2, 1), (3, 2)}
+        source.produce(producer=0)
+        await world.until(lambda: world.copy(3).log_end_offset == source.end)
+        world.move("t", "closing")
+        world.kill(1)
+        world.fence(1)
+        await world.until(lambda: world.is_closed("t"))
+        await world.stop(2)
+        world.move("t", "promoted")
+        await world.recover()
+        await world.whole()
+        leader = world.leader("t")
+        assert await world.read_committed(leader) == committed(source.history)
+        assert leader.last_stable_offset == leader.log_end_offset, OPEN_TRANSACTION
+
+    if not waits:
+        monkeypatch.setattr(Replica, "follower_end", lambda replica, _: replica.log_end_offset)
+    with nullcontext() if waits else pytest.raises(AssertionError, match=f"^{OPEN_TRANSACTION}"):
+        MirrorWorld(0).run(scenario)
