@@ -24,6 +24,7 @@ from functools import partial
 from rivven.config.settings import LONG_MAX
 from rivven.core.timestamp_ages import Ages
 from rivven.errors import OffsetOutOfRange, StorageFailed
+from rivven.log import truncated_data
 from rivven.log.partition_log import PartitionLog
 from rivven.log.producers import ProducerEntry
 from rivven.log.segment import UNKNOWN_TIMESTAMP, Segment
@@ -67,6 +68,7 @@ async def delete_expired(log: PartitionLog, expiry_ms: int, remote_end: int | No
 
     A tiered log deletes only what it has uploaded, which is below `remote_end`, and nothing if that is None.
     """
+    _expire_cut_files(log, expiry_ms)
     if _nothing_is_due(log, expiry_ms):
         return 0
     await log.wait_to_open()
@@ -86,6 +88,12 @@ async def delete_expired(log: PartitionLog, expiry_ms: int, remote_end: int | No
     if log.log_start_offset > loaded.saved_start or not loaded.notes_saved:
         await log.save_start()
     return log.remove_below_start()
+
+
+def _expire_cut_files(log: PartitionLog, expiry_ms: int) -> None:
+    """Cut files go with their segments, but an empty log may never delete another segment."""
+    if not log.size_bytes and log.config.expires_by_time and log.online and not log.deleted:
+        log.remove_cut_files(truncated_data.remove_older, expiry_ms - log.config.retention_ms)
 
 
 def forget_producers(log: PartitionLog, expiry_ms: int, idle_ms: int) -> None:

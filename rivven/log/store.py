@@ -709,8 +709,7 @@ class LogStore:
         if gone:
             self.size_bytes -= freed
             self._discard(loaded, gone)
-            if self.context.replicated and self.disk_bytes > self.size_bytes:
-                self.context.in_background(partial(self._remove_cut_files, loaded.segments[0].base_offset))
+            self.remove_cut_files(truncated_data.remove_below, loaded.segments[0].base_offset)
         self.forget_aborted(start)
         return freed
 
@@ -726,14 +725,22 @@ class LogStore:
             paths = [aborted_path(self.path, index.base_offset) for index in gone]
             self.context.in_background(partial(_remove_all, self.context.files, paths))
 
-    def _remove_cut_files(self, first_segment: int) -> None:
-        """Removes the saved truncated bytes (`cut-*.bin`) of deleted segments. It runs on a thread."""
-        try:
-            size = truncated_data.remove_below(self.context.files, self.path, first_segment)
-        except OSError as error:
-            _log.warning("%s: cut files are not removed: %s", self.path, error)
-        else:
-            self.context.threads.post(partial(self.set_cut_files_size, size))
+    def remove_cut_files(self, remove: Callable[[Files, str, int], int], bound: int) -> None:
+        """Runs a removal of `truncated_data` up to `bound` on a thread, if the log has cut files.
+
+        A single node keeps them for its operator, because no replica has made up for what they hold.
+        """
+
+        def job() -> None:
+            try:
+                size = remove(self.context.files, self.path, bound)
+            except OSError as error:
+                _log.warning("%s: cut files are not removed: %s", self.path, error)
+            else:
+                self.context.threads.post(partial(self.set_cut_files_size, size))
+
+        if self.context.replicated and self.disk_bytes > self.size_bytes:
+            self.context.in_background(job)
 
     def set_cut_files_size(self, size: int) -> None:
         """Note the total size of the cut files, in which recovery and truncation keep what they remove."""

@@ -6,7 +6,8 @@ number, the segment, and the position at which that was truncated. It holds the 
 header that an encrypted segment needs for decryption.
 
 A cut file is deleted with its topic, by an erasure, or by an operator. In a cluster, where truncations are
-routine, it also goes with its segment, or when there are too many.
+routine, it also goes with its segment, or when there are too many. An empty log deletes no segment, so there
+it goes when it is older than retention.ms.
 
 All functions block. `names` is the caller's list of the directory's files, which they keep up to date.
 """
@@ -53,6 +54,16 @@ def remove_below(files: Files, directory: str, first_segment: int) -> int:
     """
     for name in cut_file_names(files.list(directory)):
         if int(name.split("-")[2]) < first_segment:
+            files.remove(f"{directory}/{name}")
+    return kept_bytes(files, directory, files.list(directory))
+
+
+def remove_older(files: Files, directory: str, time_ms: int) -> int:
+    """Deletes the files of truncated bytes that were written before `time_ms`. Returns the total size of the
+    others. Raises OSError.
+    """
+    for name in cut_file_names(files.list(directory)):
+        if files.modified_ms(f"{directory}/{name}") < time_ms:
             files.remove(f"{directory}/{name}")
     return kept_bytes(files, directory, files.list(directory))
 
