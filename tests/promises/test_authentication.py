@@ -586,7 +586,9 @@ def test_token_for_another_warns_of_its_tie_survives_a_renewal_and_follows_a_rot
 
     with site.expect_recheck("crl_path changed"):
         site.publish_crl((old, "superseded"))
-    assert_certificate_is_refused(site, site.files(old))
+    # Each listener reads the file by itself, and under load they are a moment apart.
+    revoked = [replace(site.connection(each), client=site.files(old)) for each in (MTLS, SASL_OVER_MTLS)]
+    site.broker.until(lambda: all(map(is_refused, revoked)))
     assert site.web.with_token(left["token"]).get(WHOAMI).status == 200
 
     moved = with_new.post(f"/v1/tokens/{moved['info']['id']}/rotate", {}).json
