@@ -126,6 +126,16 @@ class Site:
         yield
         self.broker.until(lambda: self.broker.logged().count(line) > before)
 
+    @contextmanager
+    def expect_crl_reloads(self) -> Iterator[None]:
+        """Each listener reads the CRL by itself, and under load they are a moment apart."""
+        with (
+            self.expect_recheck("admin.tls.crl_path changed"),
+            self.expect_recheck(f"listeners.{MTLS}.tls.crl_path changed"),
+            self.expect_recheck(f"listeners.{SASL_OVER_MTLS}.tls.crl_path changed"),
+        ):
+            yield
+
     def take_subjects(self) -> set[Subject]:
         """Those authorized for `OBSERVED` since the last call."""
         lines = self._subjects.read_text().split()

@@ -564,7 +564,8 @@ def test_crl_revokes_the_tokens_of_its_certificates_and_no_others(site, keep):
     stolen, other = site.clients.issue(fresh()), site.clients.issue(fresh())
     token, kept = (new_token(site.web.with_certificate(site.files(each))) for each in (stolen, other))
     client = keep(token_client(site, token))
-    site.publish_crl(stolen)
+    with site.expect_crl_reloads():  # A late one would count for the next test.
+        site.publish_crl(stolen)
     assert client.is_closed()
     assert_token_is_refused(site, token)
     assert site.web.get(f"/v1/tokens/{token['info']['id']}").json["state"] == "revoked"
@@ -584,11 +585,9 @@ def test_token_for_another_warns_of_its_tie_survives_a_renewal_and_follows_a_rot
     assert new_token(with_old)["owner_warning"] == ""
     assert "certificate" not in new_token(site.web, owner=owner)["info"]
 
-    with site.expect_recheck("crl_path changed"):
+    with site.expect_crl_reloads():
         site.publish_crl((old, "superseded"))
-    # Each listener reads the file by itself, and under load they are a moment apart.
-    revoked = [replace(site.connection(each), client=site.files(old)) for each in (MTLS, SASL_OVER_MTLS)]
-    site.broker.until(lambda: all(map(is_refused, revoked)))
+    assert_certificate_is_refused(site, site.files(old))
     assert site.web.with_token(left["token"]).get(WHOAMI).status == 200
 
     moved = with_new.post(f"/v1/tokens/{moved['info']['id']}/rotate", {}).json

@@ -232,15 +232,16 @@ class History:
     def check_tiers(self):
         """What no disk has must be in the bucket, and what was listed there once never changes."""
         world = self.world
+        for index in INDEXES if self.tiered and not self.switches else ():
+            end = world.objects.ends.get(world.folder(index), 0)
+            for copy in filter(None, (world.copy(node, index) for node in world.ids)):
+                assert copy.local_start_offset <= end, "records are in no tier"
         assert not world.objects.complaints + world.alarms, (world.objects.complaints + world.alarms)[0]
         for index in INDEXES:
-            folder, end = world.folder(index), world.objects.ends.get(world.folder(index), 0)
+            folder = world.folder(index)
             for old in world.objects.ends.keys() - {folder}:  # Turning tiering off deletes records too.
                 if old.startswith(folder[:36]) and old.endswith(f"/{index}/"):
                     self.asked_to_delete[index] = max(self.asked_to_delete[index], world.objects.ends[old])
-            for copy in filter(None, (world.copy(node, index) for node in world.ids)):
-                if self.tiered and not self.switches:
-                    assert copy.local_start_offset <= end, "records are in no tier"
             for piece in world.objects.pieces.get(folder, ()):
                 if piece.name not in self.opened:
                     self.opened.add(piece.name)

@@ -110,7 +110,7 @@ def _up_to(end):
 
 
 WITHOUT_A_RULE = {
-    "segments wait for their upload": (RemotePart, "end", property(lambda _: 1 << 40), "no tier|in neither"),
+    "segments wait for their upload": (RemotePart, "end", property(lambda _: 1 << 40), "no tier"),
     "writes are conditional": (
         FakeBucket,
         "put",
