@@ -7,7 +7,7 @@ header that an encrypted segment needs for decryption.
 
 A cut file is deleted with its topic, by an erasure, or by an operator. In a cluster, where truncations are
 routine, it also goes with its segment, or when there are too many. An empty log deletes no segment, so there
-it goes when it is older than retention.ms.
+they all go when the newest is older than retention.ms.
 
 All functions block. `names` is the caller's list of the directory's files, which they keep up to date.
 """
@@ -59,12 +59,15 @@ def remove_below(files: Files, directory: str, first_segment: int) -> int:
 
 
 def remove_older(files: Files, directory: str, time_ms: int) -> int:
-    """Deletes the files of truncated bytes that were written before `time_ms`. Returns the total size of the
-    others. Raises OSError.
+    """Deletes the files of truncated bytes if all were written before `time_ms`. Returns the total size of
+    those that stay. Raises OSError.
+
+    The newest dates them all, because a segment that was set aside keeps the time of its last append.
     """
-    for name in cut_file_names(files.list(directory)):
-        if files.modified_ms(f"{directory}/{name}") < time_ms:
-            files.remove(f"{directory}/{name}")
+    paths = [f"{directory}/{name}" for name in cut_file_names(files.list(directory))]
+    if all(files.modified_ms(path) < time_ms for path in paths):
+        for path in paths:
+            files.remove(path)
     return kept_bytes(files, directory, files.list(directory))
 
 
