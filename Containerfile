@@ -1,4 +1,4 @@
-# podman build --format docker -t rivven:0.10.0 .      (in its own format, podman drops the health check)
+# podman build --format docker -t rivven:0.11.0 .      (in its own format, podman drops the health check)
 # Another base, for instance one of your own registry: --build-arg BASE=..., and likewise RUST
 # Without the extra `query`: --target slim
 # It is built from the lock file: what is in the image is what the tests ran with.

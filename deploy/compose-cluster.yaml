@@ -1,6 +1,6 @@
 services:
   rivven-1:
-    image: rivven:0.10.0
+    image: rivven:0.11.0
     environment:
       RIVVEN_DEV_HOST: rivven-1
       RIVVEN_DEV_NODES: rivven-1,rivven-2,rivven-3
@@ -8,7 +8,7 @@ services:
     ports: ["127.0.0.1:9092:9092", "127.0.0.1:9094:9094"]
     volumes: ["cluster:/var/lib/rivven", "clients:/clients"]
   rivven-2:
-    image: rivven:0.10.0
+    image: rivven:0.11.0
     environment:
       RIVVEN_DEV_HOST: rivven-2
       RIVVEN_DEV_NODES: rivven-1,rivven-2,rivven-3
@@ -17,7 +17,7 @@ services:
     ports: ["127.0.0.1:9102:9092", "127.0.0.1:9104:9104"]
     volumes: ["cluster:/var/lib/rivven"]
   rivven-3:
-    image: rivven:0.10.0
+    image: rivven:0.11.0
     environment:
       RIVVEN_DEV_HOST: rivven-3
       RIVVEN_DEV_NODES: rivven-1,rivven-2,rivven-3

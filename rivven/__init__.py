@@ -3,7 +3,7 @@
 import os
 import sys
 
-__version__ = "0.10.0"
+__version__ = "0.11.0"
 
 NEEDS_WSL = "on Windows, Rivven needs WSL: run `wsl --install`, and install Rivven inside it"
 

@@ -17,4 +17,4 @@ configMapGenerator:
       - rivven.yaml
 images:
   - name: rivven
-    newTag: 0.10.0
+    newTag: 0.11.0
