@@ -22,7 +22,7 @@ def main(count: int) -> None:
                     transaction.consumed(consumer)  # the offset is committed with the invoice
                     if record.value is not None:
                         producer.send("invoices", invoice_for(record.value), key=record.key)
-            except (Unavailable, OutcomeUnknown):
+            except Unavailable, OutcomeUnknown:
                 continue  # the order comes again unless it was committed
             count -= 1
             if not count:

@@ -208,7 +208,7 @@ def run(arguments: Sequence[str] | None = None) -> int:
         return _fail(CommandFailed(error.format_message(), hint, Exit.USAGE))
     except click.ClickException as error:
         return _fail(CommandFailed(error.format_message()))
-    except (click.Abort, KeyboardInterrupt):
+    except click.Abort, KeyboardInterrupt:
         return Exit.INTERRUPTED
     except ClientFailed as failure:
         return _fail(from_client_failure(failure))

@@ -128,7 +128,7 @@ def _read_lines(stream: BufferedIOBase, name: str) -> Iterator[_Line]:
                 separator = told[1]
                 continue
             cells = next(csv.reader([text], delimiter=separator or guess_separator(text), strict=True), [])
-        except (ValueError, csv.Error):
+        except ValueError, csv.Error:
             raise click.UsageError(f"{where} is not a row of CSV in UTF-8.") from None
         width = len(cells)
         while cells and not cells[-1].strip():

@@ -109,7 +109,7 @@ class CliSession:
             return self.admin.find_realm()
         try:
             kafka = self.find_kafka_realm()
-        except (ClientFailed, click.UsageError):  # A token for a whole tenant opens no Kafka connection.
+        except ClientFailed, click.UsageError:  # A token for a whole tenant opens no Kafka connection.
             with suppress(ClientFailed):
                 return self.admin.find_realm()
             raise

@@ -26,7 +26,7 @@ def topics(ctx: click.Context, _parameter: click.Parameter, begun: str) -> list[
 
     try:
         found = list_topics(_connection(ctx), internal=begun.startswith("_"))
-    except (ClientFailed, ProfileError, click.UsageError):
+    except ClientFailed, ProfileError, click.UsageError:
         return []
     return [item.name for item in found if item.name.startswith(begun)]
 
@@ -37,7 +37,7 @@ def groups(ctx: click.Context, _parameter: click.Parameter, begun: str) -> list[
 
     try:
         found = list_groups(_connection(ctx))
-    except (ClientFailed, ProfileError, click.UsageError):
+    except ClientFailed, ProfileError, click.UsageError:
         return []
     return [item.group for item in found if item.group.startswith(begun)]
 

@@ -26,7 +26,7 @@ def soft_deleted_topics(session: CliSession, names: tuple[str, ...]) -> list[Del
     """
     try:
         return [row for row in deleted_topics(session.admin) if row["topic"] in names]
-    except (ClientFailed, ProfileError):
+    except ClientFailed, ProfileError:
         return None
 
 

@@ -80,6 +80,6 @@ def _request_jwt(
     try:
         found = json.loads(text)
         return str(found["access_token"]), time.time() + float(found.get("expires_in", 0))
-    except (ValueError, LookupError, TypeError):
+    except ValueError, LookupError, TypeError:
         kind = FailureKind.AUTHENTICATION if answer.status in (400, 401, 403) else FailureKind.UNREACHABLE
         raise ClientFailed(f"the identity provider at {url} gave no token ({answer.status})", kind) from None

@@ -145,7 +145,7 @@ def _pem_key(content: bytes, password: str) -> PrivateKeyTypes | None:
         encrypted = b"ENCRYPTED " in block or b",ENCRYPTED" in block
         try:
             return serialization.load_pem_private_key(block, password.encode() if encrypted else None)
-        except (ValueError, TypeError, UnsupportedAlgorithm):
+        except ValueError, TypeError, UnsupportedAlgorithm:
             raise (
                 WrongKeyPassword()
                 if encrypted
@@ -223,7 +223,7 @@ def _jks_key(sealed: bytes, password: str) -> PrivateKeyTypes:
         plain = bytes(left ^ right for left, right in zip(cipher, pad, strict=False))
         if hmac.compare_digest(check, _sha1(password, plain)):
             return serialization.load_der_private_key(plain, None)
-    except (ValueError, IndexError, UnsupportedAlgorithm):
+    except ValueError, IndexError, UnsupportedAlgorithm:
         raise StoreError(
             f"the store's private key cannot be read: convert the store with {_CONVERT}"
         ) from None

@@ -33,7 +33,7 @@ def raw_headers(message: Any) -> Any:
     """Returns a message's headers, None if it has none, or UNREADABLE."""
     try:
         return _call_headers(message)
-    except (UnicodeDecodeError, SystemError):
+    except UnicodeDecodeError, SystemError:
         message.set_headers(UNREADABLE)  # confluent-kafka would hand out its half-built list next time.
         return UNREADABLE
 

@@ -196,6 +196,6 @@ def outputs(data: bytes, records: Sequence[GuestInput], topics: Sequence[str], m
             if at != end:
                 raise BadOutput(source)
             found.append(new(Output, (topic, key, value, headers or (), records[source][3], source)))
-    except (RecordsUnreadable, UnicodeDecodeError):
+    except RecordsUnreadable, UnicodeDecodeError:
         raise BadOutput(source) from None
     return found

@@ -152,7 +152,7 @@ def lock_private(path: str) -> Lock | None:
         give_to_owner_of(real_path(path), path.removesuffix(LOCK_SUFFIX))
     try:
         fcntl.flock(lock.fd, fcntl.LOCK_EX | fcntl.LOCK_NB)
-    except (BlockingIOError, PermissionError):  # A network file system may report a held lock as EACCES.
+    except BlockingIOError, PermissionError:  # A network file system may report a held lock as EACCES.
         return None
     return lock
 

@@ -156,7 +156,7 @@ def _service_account(reference: SecretReference) -> Any:
         check_secure_url(key["token_uri"])
         accounts: Any = service_account.Credentials  # The library has no annotations here.
         return accounts.from_service_account_info(key, scopes=SCOPES)
-    except (ValueError, LookupError, TypeError, AttributeError):
+    except ValueError, LookupError, TypeError, AttributeError:
         raise KeyRefused(
             f"kms.credentials: {reference}: not the JSON key of a service account with an https token_uri"
         ) from None

@@ -134,7 +134,7 @@ class _TokenSessions:
                 with suppress(exceptions.RandomNoRNG, exceptions.FunctionNotSupported):
                     self._sessions[token_key].generate_random(8)
                 return work(self._sessions[token_key])
-            except (PKCS11Error, NothingVisible):
+            except PKCS11Error, NothingVisible:
                 self._drop_session(config)
         try:
             self._sessions[token_key] = self._log_in(config)

@@ -69,7 +69,7 @@ def verify(content: bytes, public_pem: bytes, form: str = FORMAT) -> Verified:
                 f" is {known}"
             ) from None
         raise CertificateRefused("the signature does not match: the certificate was changed") from None
-    except (ValueError, TypeError):
+    except ValueError, TypeError:
         raise CertificateRefused("the signature is not base64") from None
     return Verified(fields, key_id_of(public.public_bytes_raw()))
 
@@ -116,7 +116,7 @@ def _without_repetition(pairs: list[tuple[str, Any]]) -> dict[str, Any]:
 def _public_key(pem: bytes) -> Ed25519PublicKey:
     try:
         key = load_pem_public_key(pem)
-    except (ValueError, UnsupportedAlgorithm):
+    except ValueError, UnsupportedAlgorithm:
         raise CertificateRefused("the public key is not PEM") from None
     if not isinstance(key, Ed25519PublicKey):
         raise CertificateRefused("the public key is not an Ed25519 key")

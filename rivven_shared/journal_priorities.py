@@ -14,7 +14,7 @@ def is_journal(stream: IO[str]) -> bool:
     """
     try:
         found = os.fstat(stream.fileno())
-    except (OSError, ValueError, AttributeError):
+    except OSError, ValueError, AttributeError:
         return False
     return os.environ.get("JOURNAL_STREAM") == f"{found.st_dev}:{found.st_ino}"
 

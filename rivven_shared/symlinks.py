@@ -41,7 +41,7 @@ def real_path(path: str, *, may_create: bool = False) -> str:
     for _ in range(_CHAIN_LINKS):
         try:
             found = os.lstat(real)
-        except (FileNotFoundError, NotADirectoryError):
+        except FileNotFoundError, NotADirectoryError:
             if real != path and not (may_create and os.path.isdir(os.path.dirname(real))):
                 raise DanglingLink(path, real) from None
             break

@@ -152,7 +152,7 @@ def verify_statement(statement: str, domain: str, keys: Iterable[bytes]) -> dict
     try:
         Ed25519PublicKey.from_public_bytes(key).verify(bytes.fromhex(signature), _message(domain, text))
         return dict(json.loads(text))
-    except (InvalidSignature, ValueError, RecursionError):
+    except InvalidSignature, ValueError, RecursionError:
         raise SignatureRefused(f"the {domain}'s signature does not verify") from None
 
 

@@ -82,7 +82,7 @@ class Report:
                 self._file.write("\n")
             try:
                 self.entries.append(Entry(**json.loads(line)))
-            except (ValueError, TypeError):
+            except ValueError, TypeError:
                 continue  # An interruption has torn this line.
 
     def add(self, entry: Entry) -> None:

@@ -60,7 +60,7 @@ def measure(report: Report, directory: Path, seconds: float) -> None:
 def _writes_directly(home: Path) -> bool:
     try:
         os.close(os.open(home / "probe", os.O_CREAT | os.O_WRONLY | os.O_DIRECT))
-    except (AttributeError, OSError):
+    except AttributeError, OSError:
         return False
     return True
 

@@ -118,7 +118,7 @@ def _logged_in(connection: Connection) -> Client | None:
     """A node that is starting may not listen yet, or may not know its users."""
     try:
         return Client(connection)
-    except (ConnectionError, Closed, Refused):
+    except ConnectionError, Closed, Refused:
         return None
 
 

@@ -147,7 +147,7 @@ class Gate:
         """Returns what a caller may do, for a health check. None of its decisions is audited."""
         return Access(subject, self._chain).unaudited()
 
-    def authorize(self, request: GatedRequest[_Answer]) -> Generator[None, None, None]:
+    def authorize(self, request: GatedRequest[_Answer]) -> Generator[None]:
         """Apply the request's `Permission` and `Split` rules in order, and pass what is denied to
         `request.deny`.
 

@@ -702,7 +702,7 @@ class Dispatch:
             await turn.release(items)
         return buffers
 
-    def _add_denied_entries(self, call: KafkaRequest, response: Answer) -> Generator[None, None, None]:
+    def _add_denied_entries(self, call: KafkaRequest, response: Answer) -> Generator[None]:
         """Add an error entry to `response` for each item that the gate removed from the request. Yields where
         the caller may pause.
         """

@@ -280,7 +280,7 @@ class FetchSession:
             topic = self.topics[key] = WantedTopic(key)
         return topic
 
-    def update(self, request: m.FetchRequest) -> Generator[None, None, None]:
+    def update(self, request: m.FetchRequest) -> Generator[None]:
         """Apply the additions, changes and removals of a request that has or begins a session."""
         self.recheck_delivered()
         due = self.due
@@ -476,7 +476,7 @@ class FetchSession:
             runs[-1].append(want)
         return runs
 
-    def unregister_partitions(self) -> Generator[None, None, None]:
+    def unregister_partitions(self) -> Generator[None]:
         """Unregister the session from all its partitions. Yields where the caller may pause."""
         self.delivered.clear()
         while self.topics:

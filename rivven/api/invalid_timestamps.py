@@ -59,5 +59,5 @@ def _refused_timestamp(error: RivvenError) -> int | None:
 def _format_timestamp(time_ms: int) -> str:
     try:
         return timestamp(time_ms)
-    except (ValueError, OverflowError, OSError):  # Such as nanoseconds, given in place of milliseconds.
+    except ValueError, OverflowError, OSError:  # Such as nanoseconds, given in place of milliseconds.
         return f"{time_ms} ms after 1970"

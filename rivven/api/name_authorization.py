@@ -182,7 +182,7 @@ class Names:
             return found
         return (self._pinned or self._image()).topics.get(found) or ErrorCode.UNKNOWN_TOPIC_OR_PARTITION
 
-    def require(self, rule: Each, request: Message, *, once: bool = False) -> Generator[None, None, None]:
+    def require(self, rule: Each, request: Message, *, once: bool = False) -> Generator[None]:
         """Raise RivvenError unless the caller has the rule's permission on every topic anywhere in the
         request. With `once`, the topics are checked in sorted order and without repeats.
         """
@@ -230,7 +230,7 @@ class Names:
         denial is audited here."""
         return not (self._access.sees(operation, kind, name) or self._access.allowed(operation, kind, name))
 
-    def require_stored(self, operation: Operation, topics: Iterable[str]) -> Generator[None, None, None]:
+    def require_stored(self, operation: Operation, topics: Iterable[str]) -> Generator[None]:
         """Raises RivvenError unless the caller has the permission on each of these topics, whose names come
         from a group's state and not from the request.
         """

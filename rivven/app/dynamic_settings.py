@@ -51,7 +51,7 @@ def hidden_values_on_disk(config: Config) -> list[str]:
         if saved["version"] != VERSION:
             return [f"{unknown}: a later version has written {path}"]
         return hidden_values(config, saved["scopes"])
-    except (ValueError, KeyError, TypeError, AttributeError):
+    except ValueError, KeyError, TypeError, AttributeError:
         return [f"{unknown}: {path} is damaged, until the next start writes it again"]
 
 

@@ -116,7 +116,7 @@ def check_record(config: Config) -> None:
         return
     try:
         identity = stored_identity(config.data_dir)
-    except (OSError, DirectoryRefused):
+    except OSError, DirectoryRefused:
         return  # Opening the directory says why it cannot be read.
     if identity is not None:
         require_own_cluster(config, identity.cluster_id, f"the data directory {config.data_dir}")
@@ -159,7 +159,7 @@ def _has_metadata(data_dir: Path) -> bool:
     """A member counts even without its journal: it founds nothing, and gets the metadata from the others."""
     try:
         identity = stored_identity(data_dir)
-    except (OSError, DirectoryRefused):
+    except OSError, DirectoryRefused:
         return True  # Opening the directory says why it cannot be read.
     return identity is not None and (identity.member or file_exists(data_dir / METADATA_JOURNAL))
 

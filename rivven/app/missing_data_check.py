@@ -43,7 +43,7 @@ def _require_identity(data_dir: Path) -> None:
         if RESTORING_NAME in names or not names & {METADATA_JOURNAL, QUORUM_JOURNAL}:
             return
         identity = stored_identity(data_dir)
-    except (OSError, DirectoryRefused):
+    except OSError, DirectoryRefused:
         return  # Opening the directory says why it cannot be read.
     if identity is None:
         raise StartFailed(

@@ -36,7 +36,7 @@ async def backup_is_newer(remote: RemoteConfig, image: MetadataImage) -> bool:
         raise NotCompared(error.message) from None
     except TimeoutError:
         raise NotCompared(f"{remote.location} has not answered within {ANSWER_SECONDS:.0f} s") from None
-    except (ValueError, RecursionError):
+    except ValueError, RecursionError:
         raise NotCompared(f"the object {FENCE_KEY} is damaged") from None
     if mark.cluster_id != image.cluster_id:
         raise NotCompared(f"{remote.location} belongs to another cluster")

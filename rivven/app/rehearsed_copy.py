@@ -30,7 +30,7 @@ def check_rehearsed_copy(data_dir: Path) -> None:
 def _is_of_member(data_dir: Path) -> bool:
     try:
         identity = stored_identity(data_dir)
-    except (OSError, DirectoryRefused):
+    except OSError, DirectoryRefused:
         identity = None  # Opening the directory says why it cannot be read.
     return (identity is not None and identity.member) or os.path.lexists(data_dir / PROCESSES_NAME)
 

@@ -56,7 +56,7 @@ def load_signer(secret: bytes) -> Signer:
     a replacement would allow history to be forged."""
     try:
         key = load_pem_private_key(secret, None)
-    except (ValueError, TypeError):
+    except ValueError, TypeError:
         raise SinkFailed("the signing key is not a private key; restore it from a backup") from None
     if not isinstance(key, Ed25519PrivateKey):
         raise SinkFailed("the signing key is not an Ed25519 key")

@@ -107,7 +107,7 @@ class SyslogSink:
         sock.setblocking(False)
         try:
             return sock.recv(1) == b""
-        except (BlockingIOError, ssl.SSLWantReadError):
+        except BlockingIOError, ssl.SSLWantReadError:
             return False
         except OSError:
             return True

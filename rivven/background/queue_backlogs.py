@@ -126,7 +126,7 @@ async def _count_dead(
             redrives = [
                 await _redrive_position(s, queue.group, name, letters, stored) for name in queue.topics
             ]
-    except (RivvenError, TimeoutError):
+    except RivvenError, TimeoutError:
         return None
     dead = sum(part.ready for redrive in redrives for part in redrive.values())  # These are held back.
     for index, offsets in stored.items():

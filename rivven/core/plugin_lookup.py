@@ -69,7 +69,7 @@ def installed_plugins() -> list[InstalledPlugin]:
 def _entry_points_text(distribution: Distribution) -> str:
     try:
         return distribution.read_text("entry_points.txt") or ""
-    except (OSError, ValueError):
+    except OSError, ValueError:
         return ""
 
 

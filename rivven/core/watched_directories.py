@@ -54,7 +54,7 @@ def directories_to_watch(paths: Iterable[Path]) -> DirectoriesToWatch:
         for path in paths:
             finder.add(os.path.join(os.getcwd(), path))
         return DirectoriesToWatch(frozenset(finder.directories.values()), finder.notifies)
-    except (OSError, ValueError):
+    except OSError, ValueError:
         return DirectoriesToWatch(frozenset(), False)
 
 

@@ -131,7 +131,7 @@ class HttpListener(ABC):
             for _ in range(BACKLOG):
                 try:
                     sock, address = self._socket.accept()
-                except (BlockingIOError, ConnectionAbortedError):
+                except BlockingIOError, ConnectionAbortedError:
                     break
                 except OSError:
                     await asyncio.sleep(ACCEPT_RETRY_SECONDS)

@@ -206,7 +206,7 @@ class HttpConnection:
     def _peek(self) -> bytes:
         try:
             return self._transport.socket.recv(max(map(len, _PROXY_HEADER_STARTS)), socket.MSG_PEEK)
-        except (BlockingIOError, InterruptedError):
+        except BlockingIOError, InterruptedError:
             raise WouldBlock(needs_write=False) from None
 
     def _asgi_scope(self, request: h11.Request) -> dict[str, Any]:

@@ -184,7 +184,7 @@ def _read(files: Files, path: str) -> dict[str, Any] | None:
         for name in ("cluster", "provider", "kek"):
             if not isinstance(content[name], str):
                 raise TypeError(name)
-    except (ValueError, KeyError, TypeError):
+    except ValueError, KeyError, TypeError:
         raise KeyFileRefused(
             f"{path}: the metadata key file is damaged; restore it from the newest backup"
         ) from None

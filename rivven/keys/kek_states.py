@@ -68,7 +68,7 @@ def _state_at(provider: MeteredProvider, wrapped: WrappedKey, context: Mapping[s
         return MISSING
     try:
         provider.unwrap(wrapped, context)
-    except (KeyGone, KeyMismatch):
+    except KeyGone, KeyMismatch:
         return MISSING
     except KeyRefused:
         return UNKNOWN

@@ -322,7 +322,7 @@ class Keks:
         """Whether a KEK that opens nothing has a successor, and is not known to be destroyed. It blocks."""
         try:
             self.provider.current_id(name)
-        except (KeyGone, KeyRefused):
+        except KeyGone, KeyRefused:
             return False
         return reported_state(self.provider, kek) != "destroyed"
 

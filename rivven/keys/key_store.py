@@ -137,7 +137,7 @@ class KeyStore:
             return None
         try:
             stored = topic_of(json.loads(found[1]))
-        except (ValueError, KeyError, TypeError):
+        except ValueError, KeyError, TypeError:
             raise KeyFileRefused(f"{path}: the file does not hold the keys of a topic") from None
         if stored.topic_id != topic_id:
             raise KeyFileRefused(

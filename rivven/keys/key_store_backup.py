@@ -158,7 +158,7 @@ def export_store(files: Files, path: str) -> dict[str, bytes]:
         for name, beginning in sorted(beginnings.items()):
             try:
                 file = files.open(f"{path}/{name}", "read")
-            except (FileNotFoundError, IsADirectoryError):
+            except FileNotFoundError, IsADirectoryError:
                 continue
             if (content := file.read(file.size(), 0)).startswith(beginning):
                 copy[name] = content
@@ -172,7 +172,7 @@ def topics_in(copy: Mapping[str, bytes]) -> dict[UUID, StoredTopic]:
         if name.startswith("topics/"):
             try:
                 stored = topic_of(json.loads(framed_file.decode(name, content, TOPIC_MAGIC, VERSION)[1]))
-            except (framed_file.FramedFileDamaged, framed_file.FormatTooNew, ValueError, KeyError, TypeError):
+            except framed_file.FramedFileDamaged, framed_file.FormatTooNew, ValueError, KeyError, TypeError:
                 raise KeyFileRefused(f"{name}: the file does not hold the keys of a topic") from None
             found[stored.topic_id] = stored
     return found
@@ -184,7 +184,7 @@ def keks_in(copy: Mapping[str, bytes]) -> dict[str, str]:
     if "keks" in copy:
         try:
             found |= json.loads(framed_file.decode("keks", copy["keks"], KEKS_MAGIC, VERSION)[1])
-        except (framed_file.FramedFileDamaged, framed_file.FormatTooNew, ValueError, TypeError):
+        except framed_file.FramedFileDamaged, framed_file.FormatTooNew, ValueError, TypeError:
             raise KeyFileRefused(
                 "keks: this file of the key store's backup does not hold the history of KEKs"
             ) from None

@@ -147,7 +147,7 @@ class MeteredProvider:
         except KeyProviderError as present_error:
             try:
                 return previous.unwrap(wrapped, context)
-            except (KeyGone, KeyMismatch):
+            except KeyGone, KeyMismatch:
                 raise present_error from None
             except KeyRefused:
                 if isinstance(present_error, ProviderUnavailable):
@@ -166,7 +166,7 @@ class MeteredProvider:
             return False
         try:
             return hmac.compare_digest(self._unwrap(wrapped, context), plain)
-        except (KeyGone, KeyMismatch, KeyRefused):
+        except KeyGone, KeyMismatch, KeyRefused:
             return False
 
     def rotate(self, key: str) -> str:

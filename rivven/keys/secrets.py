@@ -210,7 +210,7 @@ def open_secret(key: bytes, name: str, sealed: bytes) -> bytes:
     """Decrypts a sealed secret of the key store. Raises KeyFileRefused."""
     try:
         return AESGCM(key).decrypt(sealed[:_NONCE_BYTES], sealed[_NONCE_BYTES:], _associated_data(name))
-    except (InvalidTag, ValueError):
+    except InvalidTag, ValueError:
         raise KeyFileRefused(
             f"the {name} key in the key store does not open with this metadata key"
         ) from None

@@ -65,7 +65,7 @@ def apply(files: Files, segment: Segment, index: SegmentIndex) -> None:
         times = TrueTimes(size, largest, largest_offset, first, payload[_head.size :])
         # This decodes a time index alone, without an offset index.
         known = SegmentIndex.decode(b"", times.entries, 0)
-    except (StorageFailed, struct_error):
+    except StorageFailed, struct_error:
         return  # the file is only a hint, so fall back to the headers
     if known is None or times.size_bytes != segment.written_position:
         return

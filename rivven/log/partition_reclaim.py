@@ -94,7 +94,7 @@ class PartitionReclaim:
         try:
             [source] = await run_on_worker(context.threads, context.readers, fields)
             found = await self._tools.workers.run("find_expired_end", source, start, before_ms, excess)
-        except (OSError, RivvenError):
+        except OSError, RivvenError:
             if segment.retired:  # Retention or compaction has removed the file meanwhile.
                 return
             raise

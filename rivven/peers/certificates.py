@@ -51,7 +51,7 @@ def node_names(certificate: bytes) -> list[str]:
     try:
         extensions = x509.load_der_x509_certificate(certificate).extensions
         names = extensions.get_extension_for_class(x509.SubjectAlternativeName).value
-    except (ValueError, x509.ExtensionNotFound, x509.DuplicateExtension, x509.UnsupportedGeneralNameType):
+    except ValueError, x509.ExtensionNotFound, x509.DuplicateExtension, x509.UnsupportedGeneralNameType:
         return []
     return [name for name in names.get_values_for_type(x509.DNSName) if _NODE_NAME.fullmatch(name)]
 
@@ -80,7 +80,7 @@ def node_key(data_dir: Path, *, create: bool = True) -> EllipticCurvePrivateKey:
         reason = str(error)
     except OSError as error:
         reason = f"{path}: {why_failed(error)}"
-    except (ValueError, TypeError, UnsupportedAlgorithm):
+    except ValueError, TypeError, UnsupportedAlgorithm:
         pass
     hint = "the other nodes know this node by that key; if it is lost, see rivven cluster replace"
     raise StartFailed(reason, hint, ExitCode.DATA_DIRECTORY)

@@ -108,7 +108,7 @@ class PeerListener:
         for _ in range(ACCEPTS_PER_TURN):
             try:
                 sock, address = listening.accept()
-            except (BlockingIOError, ConnectionAbortedError):
+            except BlockingIOError, ConnectionAbortedError:
                 return
             except OSError as error:
                 _log.warning("cannot accept on the cluster listener: %s", error.strerror)

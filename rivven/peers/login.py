@@ -94,7 +94,7 @@ class Transcript:
             if not isinstance(key, EllipticCurvePublicKey):
                 raise InvalidSignature
             key.verify(signature, self._signed_bytes(role, text), ECDSA(SHA256()))
-        except (DecodeError, ValueError, RecursionError, UnsupportedAlgorithm, InvalidSignature):
+        except DecodeError, ValueError, RecursionError, UnsupportedAlgorithm, InvalidSignature:
             raise Incompatible("the peer did not prove that it has its node key") from None
         self._said += _digest(message)
         return hello, secret

@@ -83,7 +83,7 @@ def split_together(*wholes: Struct, size: int = PIECE_ELEMENTS) -> Iterator[tupl
         )
 
 
-def clear_in_chunks(whole: Struct) -> Generator[None, None, None]:
+def clear_in_chunks(whole: Struct) -> Generator[None]:
     """Empty a struct's lists in chunks, yielding in between, because freeing them at once takes long."""
     for name in _list_fields(type(whole)):
         values = getattr(whole, name)

@@ -196,7 +196,7 @@ def _is_one_independent_lz4_frame(data: memoryview, inflated_bytes: int) -> bool
             if size == _LZ4_STORED:  # Java's reader takes an empty stored block for the frame's end.
                 return False
             position += 4 + (size & (_LZ4_STORED - 1)) + (4 if flags & _LZ4_BLOCK_SUMS else 0)
-    except (IndexError, struct_error):  # The frame is truncated.
+    except IndexError, struct_error:  # The frame is truncated.
         pass
     return False
 
@@ -362,7 +362,7 @@ def _frame_sizes(codec: int, data: memoryview) -> tuple[int, int]:
     """
     try:
         return _lz4_sizes(data) if codec == LZ4 else _zstd_sizes(data)
-    except (IndexError, struct_error):  # The frame is truncated; the decoder reports that.
+    except IndexError, struct_error:  # The frame is truncated; the decoder reports that.
         return 0, INFLATE_BYTES_MAX
 
 

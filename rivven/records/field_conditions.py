@@ -57,7 +57,7 @@ class FieldCondition:
         try:
             value = json.loads(document, parse_int=_Digits, parse_float=_Digits)
             return any(map(self._value_matches, _values_at(value, self._path)))
-        except (ValueError, RecursionError):
+        except ValueError, RecursionError:
             return False
 
     def _value_matches(self, value: Any) -> bool:

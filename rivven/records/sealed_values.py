@@ -84,7 +84,7 @@ def _claimed_paths(header: bytes) -> _Step | None:
     """Returns the tree of the fields that a key header names, or None if these bytes are no key header."""
     try:
         content = json.loads(header)
-    except (ValueError, RecursionError):
+    except ValueError, RecursionError:
         return None
     if not isinstance(content, dict) or "version" not in content:
         return None
@@ -107,7 +107,7 @@ def _decode_json(value: bytes) -> Any:
         return _NOT_JSON
     try:
         return _DECODER.decode(value.decode())
-    except (ValueError, RecursionError):
+    except ValueError, RecursionError:
         return _NOT_JSON
 
 

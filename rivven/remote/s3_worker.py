@@ -94,14 +94,14 @@ class S3Calls:
             if error.response.get("Error", {}).get("Code") in EXPIRED:
                 self._made = None
             return _classify_error(error, conditional=bool(arguments.get("conditions"))), []
-        except (NoCredentialsError, PartialCredentialsError, RivvenError):
+        except NoCredentialsError, PartialCredentialsError, RivvenError:
             self._made = None  # A boto3 client caches the absence of credentials, so make a new one.
             return ["Denied", "no credentials were found"], []
         except NoConnection as error:
             return ["NoVerdict", str(error)], []
         except (BotoCoreError, OSError, ValueError) as error:
             return ["NoVerdict", type(error).__name__], []
-        except (KeyError, ResponseParserError):
+        except KeyError, ResponseParserError:
             return ["NoBucket", "the server does not answer as S3 does"], []
         return ["", value], [data]
 

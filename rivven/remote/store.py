@@ -136,7 +136,7 @@ async def read_owner(bucket: Bucket) -> tuple[OwnerMark | None, str | None]:
         owner = msgspec.json.decode(got.data, type=OwnerMark)
     except Missing:
         return None, None
-    except (ValueError, RecursionError):
+    except ValueError, RecursionError:
         raise ForeignPrefix(f"the object {OWNER_KEY} is damaged: it names no cluster") from None
     if owner.version != VERSION:
         raise ForeignPrefix(

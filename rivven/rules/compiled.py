@@ -35,7 +35,7 @@ def current_build(root: str) -> str | None:
             with open(os.path.join(builds, name, SOURCES), encoding="utf-8") as stream:
                 if digest_of(root, stream.read().split()) == name:
                     return os.path.join(builds, name)
-        except (OSError, ValueError):
+        except OSError, ValueError:
             continue
     return None
 

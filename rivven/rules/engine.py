@@ -137,7 +137,7 @@ class RuleEngine:
             try:
                 _require_intact(data[at:], header)
                 walker.walk(batch_body(data, at, header), header.record_count, None)
-            except (RecordsUnreadable, OutOfTime):
+            except RecordsUnreadable, OutOfTime:
                 unread += header.record_count
             else:
                 records += header.record_count
@@ -168,7 +168,7 @@ class RuleEngine:
             # again.
             records = body if records is None else records
             return _build_batch(header, records, walker.kept), max(work, len(records))
-        except (RecordsUnreadable, OutOfTime):
+        except RecordsUnreadable, OutOfTime:
             # The whole batch is withheld. Do not count the records twice that the walk had withheld already.
             walker.tally.withheld = before
             walker.tally.withhold(walker.rule, header.record_count)

@@ -97,7 +97,7 @@ class SpanSender:
                 return sent
             else:
                 sent = 0
-        except (BlockingIOError, InterruptedError):
+        except BlockingIOError, InterruptedError:
             raise WouldBlock(needs_write=True) from None
         if not sent:
             self._begin_loading()

@@ -195,7 +195,7 @@ class Listener:
         for _ in range(ACCEPTS_PER_TURN):
             try:
                 sock, address = listening.accept()
-            except (BlockingIOError, InterruptedError, ConnectionAbortedError):
+            except BlockingIOError, InterruptedError, ConnectionAbortedError:
                 return
             except OSError as error:
                 if error.errno in _OUT_OF_DESCRIPTORS:

@@ -120,7 +120,7 @@ class ProxyEntrance:
     def _on_readable(self, waiting: _WaitingSocket) -> None:
         try:
             arrived = waiting.sock.recv(HEADER_BYTES_MAX, socket.MSG_PEEK)
-        except (BlockingIOError, InterruptedError):
+        except BlockingIOError, InterruptedError:
             return
         except OSError:  # HAProxy ends its health checks with a reset.
             arrived = b""

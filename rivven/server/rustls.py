@@ -95,7 +95,7 @@ class RustlsTransport(TlsTransport):
         while lacking := _first_record_bytes(self._hello) - len(self._hello):
             try:
                 arrived = self.socket.recv(lacking)
-            except (BlockingIOError, InterruptedError):
+            except BlockingIOError, InterruptedError:
                 raise WouldBlock(needs_write=False) from None
             if not arrived and not self._hello:  # A health check needs no TLS state.
                 raise tls_error("UNEXPECTED_EOF_WHILE_READING", ssl.SSLEOFError)

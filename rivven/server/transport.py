@@ -111,7 +111,7 @@ class PlainTransport:
         """Bytes read (0 = end of stream). Raises WouldBlock or OSError."""
         try:
             return self.socket.recv_into(buffer)
-        except (BlockingIOError, InterruptedError):
+        except BlockingIOError, InterruptedError:
             raise WouldBlock(needs_write=False) from None
 
     def send(self, buffers: deque[memoryview]) -> int:
@@ -121,7 +121,7 @@ class PlainTransport:
                 sent = self.socket.send(buffers[0])
             else:
                 sent = self.socket.sendmsg(list(islice(buffers, SEND_BUFFERS_MAX)))
-        except (BlockingIOError, InterruptedError):
+        except BlockingIOError, InterruptedError:
             raise WouldBlock(needs_write=True) from None
         drop_sent_bytes(buffers, sent)
         return sent
@@ -267,7 +267,7 @@ class TlsTransport:
                 self._receive_ciphertext()
                 asked = True
                 continue
-            except (ssl.SSLZeroReturnError, ssl.SSLEOFError):
+            except ssl.SSLZeroReturnError, ssl.SSLEOFError:
                 got = 0
             except ssl.SSLError as error:
                 self._try_send_ciphertext()
@@ -313,7 +313,7 @@ class TlsTransport:
         most = max(self._earned_bytes, CIPHERTEXT_BYTES_AT_FIRST)
         try:
             size = self.socket.recv_into(self._scratch, most)
-        except (BlockingIOError, InterruptedError):
+        except BlockingIOError, InterruptedError:
             raise WouldBlock(needs_write=False) from None
         if not size:
             self._incoming.write_eof()
@@ -330,7 +330,7 @@ class TlsTransport:
                 self._unsent = memoryview(self._outgoing.read())
             try:
                 sent = self.socket.send(self._unsent)
-            except (BlockingIOError, InterruptedError):
+            except BlockingIOError, InterruptedError:
                 raise WouldBlock(needs_write=True) from None
             # An empty view would keep its underlying buffer alive.
             self._unsent = self._unsent[sent:] if sent < len(self._unsent) else _NOTHING

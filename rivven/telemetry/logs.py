@@ -176,7 +176,7 @@ class ThreadedHandler(logging.Handler):
                 for text in lines if self._shared or not lines else ["\n".join(lines)]:
                     self._stream.write(text + "\n")
                     self._stream.flush()
-            except (OSError, ValueError):  # the reader went away, or the stream was closed at exit
+            except OSError, ValueError:  # the reader went away, or the stream was closed at exit
                 return
             if closing:
                 return

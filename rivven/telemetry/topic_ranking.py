@@ -48,7 +48,7 @@ class TopicRanking:
         self._measured_at = 0.0
         self._sums: dict[Labels, list[int]] = {}
 
-    def update(self, samples: Iterable[TopicSample], now: float) -> Generator[None, None, None]:
+    def update(self, samples: Iterable[TopicSample], now: float) -> Generator[None]:
         """Replace the series of `metrics`. It yields where the caller may pause."""
         fading, measured = 0.5 ** (max(now - self._measured_at, 0) / HALF_LIFE_SECONDS), {}
         for sample in samples:

@@ -147,7 +147,7 @@ def _become_broker(orders: int, alive: int) -> tuple[Path, socket.socket]:
         os.write(alive, b"%d" % os.getpid())
         with open(alive, "rb", closefd=False) as stream:
             directory, environment = json.loads(stream.readline())
-    except (OSError, ValueError):  # The test gave up before the start.
+    except OSError, ValueError:  # The test gave up before the start.
         os._exit(0)
     os.environ.clear()
     for name, value in environment.items():

@@ -163,7 +163,7 @@ class ClientTrust:
             for path in self._certification_paths((own,), others, _Signatures()):
                 if not self._path_problem(path, now_ms, ()) and not self._revocation_reason(path, now_ms):
                     return path[-1].parsed
-        except (ValueError, x509.DuplicateExtension):
+        except ValueError, x509.DuplicateExtension:
             return None
         return None
 

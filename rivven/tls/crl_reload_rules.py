@@ -187,5 +187,5 @@ class _Issuers:
 def _may_have_issuing_cas(anchor: x509.Certificate) -> bool:
     try:
         return anchor.extensions.get_extension_for_class(x509.BasicConstraints).value.path_length != 0
-    except (x509.ExtensionNotFound, x509.DuplicateExtension, ValueError):
+    except x509.ExtensionNotFound, x509.DuplicateExtension, ValueError:
         return True

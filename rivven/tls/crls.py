@@ -64,7 +64,7 @@ def tokens_ended_by(entry: x509.RevokedCertificate) -> TokensEnded:
     """What an entry's reason means for tokens. Without a readable reason, it may have been a theft."""
     try:
         reason = entry.extensions.get_extension_for_class(x509.CRLReason).value.reason
-    except (x509.ExtensionNotFound, x509.DuplicateExtension, x509.UnsupportedGeneralNameType, ValueError):
+    except x509.ExtensionNotFound, x509.DuplicateExtension, x509.UnsupportedGeneralNameType, ValueError:
         return TokensEnded.ALL
     return _ENDED_BY_REASON.get(reason, TokensEnded.OWN)
 
@@ -166,7 +166,7 @@ def issuers_in(pem: bytes) -> list[x509.Certificate]:
     try:
         found = x509.load_pem_x509_certificates(pem)
         return [certificate for certificate in found if normalized_name(certificate.subject)]
-    except (ValueError, TypeError, KeyError, x509.InvalidVersion):
+    except ValueError, TypeError, KeyError, x509.InvalidVersion:
         return []
 
 
@@ -193,7 +193,7 @@ def may_sign(authority: x509.Certificate) -> bool:
         return authority.extensions.get_extension_for_class(x509.KeyUsage).value.crl_sign
     except x509.ExtensionNotFound:
         return True
-    except (x509.DuplicateExtension, ValueError):
+    except x509.DuplicateExtension, ValueError:
         return False
 
 
@@ -201,7 +201,7 @@ def key_id_of(authority: x509.Certificate) -> bytes | None:
     """Returns the subject key identifier of a CA's certificate, or None if it has none."""
     try:
         return authority.extensions.get_extension_for_class(x509.SubjectKeyIdentifier).value.digest
-    except (x509.ExtensionNotFound, x509.DuplicateExtension, ValueError):
+    except x509.ExtensionNotFound, x509.DuplicateExtension, ValueError:
         return None
 
 

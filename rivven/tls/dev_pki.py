@@ -109,7 +109,7 @@ def _permitted_names(ca_path: Path) -> set[x509.GeneralName]:
     """The name constraints of a CA; empty if it has none or cannot be parsed."""
     try:
         constraints = _extensions_of(ca_path).get_extension_for_class(x509.NameConstraints)
-    except (ValueError, x509.ExtensionNotFound):
+    except ValueError, x509.ExtensionNotFound:
         return set()
     return set(constraints.value.permitted_subtrees or ())
 
@@ -118,7 +118,7 @@ def _names_in(cert_path: Path) -> set[x509.GeneralName]:
     """The alternative names of a certificate; empty if it has none or cannot be parsed."""
     try:
         return set(_extensions_of(cert_path).get_extension_for_class(x509.SubjectAlternativeName).value)
-    except (ValueError, x509.ExtensionNotFound):
+    except ValueError, x509.ExtensionNotFound:
         return set()
 
 

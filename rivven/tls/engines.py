@@ -69,7 +69,7 @@ def rustls_pair(pair: KeyPair) -> tuple[tuple[bytes, ...], bytes]:
         key = serialization.load_pem_private_key(
             pair.key, pair.password.encode() or None, unsafe_skip_rsa_key_validation=True
         )
-    except (TypeError, ValueError, UnsupportedAlgorithm):
+    except TypeError, ValueError, UnsupportedAlgorithm:
         raise ValueError("the private key has a format that only OpenSSL can read") from None
     plain = serialization.NoEncryption()
     return pair.chain, key.private_bytes(serialization.Encoding.DER, serialization.PrivateFormat.PKCS8, plain)

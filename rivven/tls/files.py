@@ -159,7 +159,7 @@ def _read_certificates(path: Path, key: str, most: int) -> tuple[bytes, tuple[by
     try:
         ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT).load_verify_locations(cadata=b"".join(found))
         key_algorithm(found[0])
-    except (ssl.SSLError, ValueError):
+    except ssl.SSLError, ValueError:
         raise TlsConfigError(f"{key}: {path}: holds a damaged certificate") from None
     return pem_of(found), found
 

@@ -31,7 +31,7 @@ def missing_hosts(pair: KeyPair, hosts: Iterable[str]) -> list[str]:
         return []
     try:
         dns_names, addresses = _names_of(x509.load_der_x509_certificate(pair.chain[0]))
-    except (ValueError, TypeError, KeyError, x509.InvalidVersion, x509.DuplicateExtension):
+    except ValueError, TypeError, KeyError, x509.InvalidVersion, x509.DuplicateExtension:
         return []  # OpenSSL has read it, so clients may accept it.
     return [host for host in hosts if not names_cover_host(dns_names, addresses, host)]
 

@@ -338,7 +338,7 @@ def load_authority(certificates: bytes, key: bytes, passphrase: str | None) -> A
     passphrase that is missing, needless or wrong. No error holds a secret."""
     try:
         chain = tuple(x509.load_pem_x509_certificates(certificates))
-    except (ValueError, x509.InvalidVersion):
+    except ValueError, x509.InvalidVersion:
         raise PkiError("the authority's certificate is damaged or not PEM") from None
     signer = _load_key(key, passphrase)
     found = Authority(chain, signer)
@@ -353,7 +353,7 @@ def issued_by(authority: Authority, certificate: x509.Certificate) -> bool:
     """Whether `certificate` was signed by exactly this authority, whatever its dates."""
     try:
         certificate.verify_directly_issued_by(authority.certificate)
-    except (ValueError, TypeError, InvalidSignature):
+    except ValueError, TypeError, InvalidSignature:
         return False
     return True
 
@@ -390,7 +390,7 @@ def _load_key(pem: bytes, passphrase: str | None) -> PrivateKey:
         )
     try:
         key = serialization.load_pem_private_key(pem, None if passphrase is None else passphrase.encode())
-    except (ValueError, TypeError):
+    except ValueError, TypeError:
         problem = "is damaged" if passphrase is None else "is damaged, or the passphrase does not open it"
         raise PkiError(f"the authority's key {problem}") from None
     if not isinstance(key, ec.EllipticCurvePrivateKey | rsa.RSAPrivateKey):

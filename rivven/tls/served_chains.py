@@ -26,11 +26,11 @@ class ServedChains:
         """The chain (DER) that was last served from this file. It is empty if there was none."""
         try:
             return tuple(map(b64decode, json.loads(self._path.read_bytes()).get(_name_of(cert_path), ())))
-        except (FileNotFoundError, NotADirectoryError):
+        except FileNotFoundError, NotADirectoryError:
             return ()
         except OSError as error:
             reason = why_failed(error)
-        except (ValueError, TypeError, AttributeError):
+        except ValueError, TypeError, AttributeError:
             reason = "it is damaged"
         raise TlsConfigError(f"it is not compared with the chain in use: {self._path}: {reason}")
 

@@ -27,7 +27,7 @@ class StoredCrls:
         """The lists of the last run; none if there was no run."""
         try:
             return KnownCrls.from_stored(self._path.read_bytes())
-        except (FileNotFoundError, NotADirectoryError):
+        except FileNotFoundError, NotADirectoryError:
             return KnownCrls()
         except OSError as error:
             reason = why_failed(error)

@@ -42,7 +42,7 @@ def issued_by(certificate: x509.Certificate, issuer: x509.Certificate) -> bool:
             key.verify(signature, signed)
         else:
             return False
-    except (InvalidSignature, UnsupportedAlgorithm, ValueError, TypeError):
+    except InvalidSignature, UnsupportedAlgorithm, ValueError, TypeError:
         return False
     return True
 
@@ -53,7 +53,7 @@ def is_crl_issued_by(crl: x509.CertificateRevocationList, issuer: x509.Certifica
         return False
     try:
         return crl.is_signature_valid(issuer.public_key())  # type: ignore[arg-type]  # others raise
-    except (UnsupportedAlgorithm, ValueError, TypeError):
+    except UnsupportedAlgorithm, ValueError, TypeError:
         return False
 
 

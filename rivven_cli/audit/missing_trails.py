@@ -30,7 +30,7 @@ def read_roster(log: str) -> TrailRoster | None:
             return msgspec.json.decode(file.read(ROSTER_BYTES), type=TrailRoster)
     except FileNotFoundError:
         return None
-    except (OSError, ValueError, msgspec.MsgspecError):
+    except OSError, ValueError, msgspec.MsgspecError:
         warn(f"warning: {path} cannot be read, so the trails of other nodes may be missing unnoticed")
         return None
 

@@ -113,14 +113,14 @@ def _cluster_id_beside(trail: str) -> str:
     identity = Path(trail).absolute().parent.parent / "identity.json"
     try:
         return str(json.loads(identity.read_bytes())["cluster_id"])
-    except (OSError, ValueError, KeyError, TypeError):
+    except OSError, ValueError, KeyError, TypeError:
         return ""
 
 
 def _local_user() -> str:
     try:
         return getpass.getuser()
-    except (KeyError, OSError):  # A container's user may have no name.
+    except KeyError, OSError:  # A container's user may have no name.
         return f"uid {os.getuid()}"
 
 

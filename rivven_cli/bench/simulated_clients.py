@@ -133,7 +133,7 @@ class Crowd:
         if 0 <= soft < count + _SPARE_FILES:
             try:
                 resource.setrlimit(resource.RLIMIT_NOFILE, (count + _SPARE_FILES, hard))
-            except (ValueError, OSError):
+            except ValueError, OSError:
                 reason = f"{count} connections need a higher limit of open files (ulimit -n)"
                 raise ClientFailed(reason, FailureKind.INVALID) from None
         with self._translating_errors():

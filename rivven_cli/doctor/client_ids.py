@@ -54,7 +54,7 @@ def id_findings(connection: Connection, ids: Mapping[str, str]) -> Iterator[Find
             continue
         try:
             allowed = _may_use_id(connection, use, name)
-        except (OSError, ValueError, ProtocolError, ClientFailed):  # Such as with OAUTHBEARER.
+        except OSError, ValueError, ProtocolError, ClientFailed:  # Such as with OAUTHBEARER.
             try:
                 allowed = _is_allowed(connection, *need)
             except ClientFailed as failure:

@@ -134,7 +134,7 @@ def _read_chunks(stream: BufferedIOBase) -> Iterator[bytes]:
 def _is_slow(stream: BufferedIOBase) -> bool:
     try:
         return not select.select([stream], [], [], PAUSE_S)[0]
-    except (OSError, ValueError):  # The stream has no descriptor, so it never pauses.
+    except OSError, ValueError:  # The stream has no descriptor, so it never pauses.
         return False
 
 

@@ -242,7 +242,7 @@ def _import_folder(folder: Path, staged: Path, service: Service) -> None:
     service.control("stop")
     try:
         service.rivven("remote", "import-folder", folder, "--config", staged)
-    except (CommandFailed, KeyboardInterrupt):
+    except CommandFailed, KeyboardInterrupt:
         service.control("--no-block", "start")  # Its files have not changed, so it goes on with the folder.
         raise
 

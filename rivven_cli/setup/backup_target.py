@@ -87,7 +87,7 @@ def _read_credentials(path: Path) -> tuple[str, str]:
     try:
         parser.read_string(read_text(path))
         section = parser[parser.sections()[0] if len(parser.sections()) == 1 else "default"]
-    except (configparser.Error, KeyError):
+    except configparser.Error, KeyError:
         raise CommandFailed(f"{path} is not a file of AWS credentials", hint, Exit.CONFIG) from None
     key_id, secret = section.get("aws_access_key_id"), section.get("aws_secret_access_key")
     if not key_id or not secret:

@@ -583,7 +583,7 @@ def _certificate_to_revoke(file: Path, authority: Authority) -> x509.Certificate
 
     try:
         certificate = x509.load_der_x509_certificate(certificate_in(file))
-    except (ValueError, x509.InvalidVersion):
+    except ValueError, x509.InvalidVersion:
         raise CommandFailed(f"{file}: holds a damaged certificate", "", Exit.CONFIG) from None
     if not pki.issued_by(authority, certificate):
         raise CommandFailed(f"{file}: was not issued by this authority", "", Exit.REFUSED)

@@ -107,7 +107,7 @@ def open_key(key_path: Path, cert_path: Path, passphrase_file: Path | None) -> s
         passphrase = ask(f"Passphrase of {key_path}", confirm=False, option="--key-passphrase-file")
     try:
         key = load_pem_private_key(pem, None if passphrase is None else passphrase.encode())
-    except (ValueError, TypeError, UnsupportedAlgorithm):
+    except ValueError, TypeError, UnsupportedAlgorithm:
         problem = "holds no key that can be read" if passphrase is None else "the passphrase does not open it"
         raise CommandFailed(f"{key_path}: {problem}", "", Exit.CONFIG) from None
     owners = [read_certificate(cert_path)]

@@ -397,7 +397,7 @@ def _prefix_source_errors(source: RegistryApi) -> Iterator[None]:
     except ClientFailed as failure:
         reason = f"the source {source.url}: {failure.reason}"
         raise ClientFailed(reason, failure.kind, code=FailureCode.SOURCE_REGISTRY_FAILED) from None
-    except (LookupError, TypeError, ValueError, AttributeError):
+    except LookupError, TypeError, ValueError, AttributeError:
         reason = f"the source {source.url} does not answer as a schema registry does"
         raise ClientFailed(reason, FailureKind.INVALID, code=FailureCode.SOURCE_REGISTRY_FAILED) from None
 

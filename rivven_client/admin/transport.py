@@ -66,7 +66,7 @@ class HttpReply(NamedTuple):
         """How long the server asks the client to wait, or 0."""
         try:
             return Retry().parse_retry_after(self.headers.get("Retry-After", "0"))
-        except (InvalidHeader, ValueError, OverflowError):
+        except InvalidHeader, ValueError, OverflowError:
             return 0.0
 
 

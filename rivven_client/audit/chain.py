@@ -133,7 +133,7 @@ def shift_time(at: str, seconds: float) -> str:
     """Returns the time `seconds` after `at`. An open bound ("" or `END`) or an overflow returns `at`."""
     try:
         return time_text(datetime.fromisoformat(at) + timedelta(seconds=seconds))
-    except (ValueError, OverflowError):
+    except ValueError, OverflowError:
         return at
 
 
@@ -198,7 +198,7 @@ class ChainReading:
             self._lines, self._next, self._head = self._lines + 1, event.sequence + 1, digest
             self._follow_event(event)
             self._take(event)
-        except (ValueError, TypeError, AttributeError, OverflowError, RecursionError):
+        except ValueError, TypeError, AttributeError, OverflowError, RecursionError:
             self._add_finding(f"what follows line {self._next - 1} is no audit line")
 
     def _is_repeat(self, digest: str) -> bool:

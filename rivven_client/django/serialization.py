@@ -114,5 +114,5 @@ def decode(content: bytes, kind: type[Stored]) -> Stored | None:
     """Returns None if the content is something else."""
     try:
         return msgspec.convert(json.loads(content), kind)
-    except (ValueError, RecursionError, msgspec.ValidationError):
+    except ValueError, RecursionError, msgspec.ValidationError:
         return None

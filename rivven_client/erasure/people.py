@@ -62,7 +62,7 @@ def json_in(content: bytes | str) -> Any:
     """
     try:
         return _decode(content if isinstance(content, str) else content.decode(json.detect_encoding(content)))
-    except (RecursionError, ArithmeticError):
+    except RecursionError, ArithmeticError:
         raise ValueError("the JSON is nested too deeply, or a number is too large") from None
 
 

@@ -84,7 +84,7 @@ class MaskWatch:
         """
         try:
             masks = self._describe_masks(ASK_EVERY_S if self._masks else 0)
-        except (NotAllowed, Refused):
+        except NotAllowed, Refused:
             return False
         except ClientFailed as failure:
             self._warn("a topic is refused, and the broker does not say why", failure)

@@ -217,7 +217,7 @@ class JobSlots:
                         ends = finished_up_to(connection, group, state.topics, state.terms)
                         if ends is None:
                             self._warn_of_waiting(group.jobs, began)
-                except (NotAllowed, Refused):
+                except NotAllowed, Refused:
                     raise
                 except ClientFailed as failure:
                     state.warn("cannot tell whether the queue is empty", failure)

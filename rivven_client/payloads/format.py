@@ -91,7 +91,7 @@ class KeyHeader:
                 raise TypeError
             key_id, provider, kek, wrapped = names
             found = cls(key_id, WrappedKey(provider, kek, b64decode(wrapped, validate=True)), tuple(fields))
-        except (ValueError, KeyError, TypeError, RecursionError):
+        except ValueError, KeyError, TypeError, RecursionError:
             raise PayloadDamaged(
                 f"{topic}: the header {HEADER} is not a valid header of an encrypted payload"
             ) from None
@@ -223,7 +223,7 @@ class PayloadSeal:
     def _open_field(self, path: str, sealed: str) -> str:
         try:
             blob = b64decode(json.loads(sealed), validate=True)
-        except (ValueError, TypeError):  # for example, an unencrypted field
+        except ValueError, TypeError:  # for example, an unencrypted field
             blob = b""
         return self._open(blob, path).decode()
 

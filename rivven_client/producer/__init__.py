@@ -291,7 +291,7 @@ class Producer(_Producing, Generic[Sendable]):
             if not self._aborting:
                 try:
                     answer.set_result(Sent(message))
-                except (asyncio.InvalidStateError, RuntimeError):  # Nobody waits, or the loop is closed.
+                except asyncio.InvalidStateError, RuntimeError:  # Nobody waits, or the loop is closed.
                     pass
                 return
         result = (

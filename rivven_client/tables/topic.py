@@ -118,7 +118,7 @@ class TopicTable:
         """
         self._has_values = self._has_ids = self._has_sealed = False
         self._plain_keys = options.raw or not reader.connection.profile.admin_url
-        self._scans: list[Generator[pa.RecordBatch, None, None]] = []
+        self._scans: list[Generator[pa.RecordBatch]] = []
         self.left_out = LeftOut(topic)
         self.failure: Exception | None = None
         """The error that ended a scan. It is kept here because DuckDB passes on only its text."""
@@ -186,7 +186,7 @@ class TopicTable:
             return messages
         return [each for each in messages if each.value() or raw_headers(each) != placeholder]
 
-    def _read(self, ranges: Ranges, doing: str, mark: str) -> Generator[list[Any], None, None]:
+    def _read(self, ranges: Ranges, doing: str, mark: str) -> Generator[list[Any]]:
         """Yields batches of the records in these offset ranges, and sets `masked` if the broker masks them.
 
         It asks for unmasked records first, because only a refusal tells a consumer that masks apply.
@@ -350,7 +350,7 @@ class TopicTable:
         for scan in self._scans:
             scan.close()
 
-    def _scan(self, *, probe: bool = True) -> Generator[pa.RecordBatch, None, None]:
+    def _scan(self, *, probe: bool = True) -> Generator[pa.RecordBatch]:
         count, own, total = 0, LeftOut(self.topic), self.left_out
         try:
             with closing(self._reader.read(self.topic, self._ranges, self.topic)) as batches:

@@ -122,7 +122,7 @@ class RivvenBroker(QueueBroker):
             raise Refused("requeue is not supported: a task that raises is retried", FailureKind.INVALID)
         try:
             delay = float(message.labels["delay"]) if "delay" in message.labels else None
-        except (TypeError, ValueError):  # Taskiq has made a text of it, also of a timedelta.
+        except TypeError, ValueError:  # Taskiq has made a text of it, also of a timedelta.
             raise WrongArgument("the label delay must be a number of seconds") from None
         self._warn_of_ignored_labels(message)
         try:
@@ -167,7 +167,7 @@ class RivvenBroker(QueueBroker):
         )
         await worker.has_ended.wait()
 
-    async def listen(self) -> AsyncGenerator[bytes | AckableMessage, None]:
+    async def listen(self) -> AsyncGenerator[bytes | AckableMessage]:
         """Yields jobs to Taskiq's worker.
 
         When Taskiq stops, the running jobs get `stop_timeout_s` to end. When it only replaces a process that

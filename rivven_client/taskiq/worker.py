@@ -221,7 +221,7 @@ class TaskWorker(Worker[bytes]):
             return math.inf
         try:
             attempts = int(message.labels["max_retries"])
-        except (TypeError, ValueError, OverflowError):
+        except TypeError, ValueError, OverflowError:
             self._control.warn("a label max_retries is no whole number, and is ignored", message.task_name)
             return math.inf
         if attempts > self._control.delivery_limit:

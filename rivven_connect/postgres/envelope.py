@@ -204,7 +204,7 @@ class Envelope:
             text = row[column_index]
             try:
                 converted[name] = null if text is None else unchanged if text is UNCHANGED else convert(text)
-            except (ValueError, LookupError, ArithmeticError):
+            except ValueError, LookupError, ArithmeticError:
                 break  # Raise outside the handler: the caught error quotes the value.
         else:
             return converted

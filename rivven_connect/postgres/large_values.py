@@ -76,7 +76,7 @@ class LargeValues:
             values = self._read(table, key, [columns[index] for index in unsent])
         except InsufficientPrivilege:
             raise Unreadable("the user may not read its large values; give it SELECT on all rows") from None
-        except (psycopg2.ProgrammingError, psycopg2.DataError):
+        except psycopg2.ProgrammingError, psycopg2.DataError:
             raise Unreadable(_ALTERED) from None
         found = dict(zip(unsent, values, strict=False))
         return [found.get(index, text) for index, text in enumerate(row)]

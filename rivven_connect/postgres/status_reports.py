@@ -68,7 +68,7 @@ def _measure_lag(name: str, settings: PostgresSettings, status: SourceStatus, en
                     database = Database(settings.at(host := status.host))
                 if (found := _positions(database, settings.slot_of(name), status)) is not None:
                     say({"positions": found})
-        except (psycopg2.Error, SourceStopped):
+        except psycopg2.Error, SourceStopped:
             keep = False  # The source's own thread reports database errors.
         # Release the connection while the source retries, because it may be failing for lack of one.
         if database is not None and (last or not keep or status.state == "retrying" or host != status.host):

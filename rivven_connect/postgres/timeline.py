@@ -58,7 +58,7 @@ def _history(replication: Database, timeline: int) -> list[tuple[int, int]]:
         return []
     try:
         text = replication.ask(f"TIMELINE_HISTORY {timeline}")[0][1]
-    except (psycopg2.Error, UnicodeDecodeError):
+    except psycopg2.Error, UnicodeDecodeError:
         if replication.connection.closed:
             raise
         return []  # A server runs without that file. Only a failover needs it.

@@ -66,6 +66,6 @@ def is_refused(connection: Connection) -> bool:
     try:
         with Client(connection) as client:
             client.metadata()
-    except (Closed, OSError):
+    except Closed, OSError:
         return True
     return False

@@ -91,7 +91,7 @@ def read_to_end(sock):
     try:
         while sock.recv(1 << 16):
             pass
-    except (ConnectionError, ssl.SSLError):
+    except ConnectionError, ssl.SSLError:
         pass
 
 

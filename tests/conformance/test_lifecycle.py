@@ -155,7 +155,7 @@ def test_sigterm_finishes_requests_in_flight_and_exits_0(own: ShippedBroker) -> 
             for number in range(1_000_000):
                 try:
                     offset = client.produce(topic, batch(b"%d" % number)).base_offset
-                except (Closed, OSError):
+                except Closed, OSError:
                     return
                 acknowledged.append(offset)
                 if number == 50:
@@ -193,7 +193,7 @@ def test_new_connections_are_refused_during_shutdown(own: ShippedBroker) -> None
         while time.monotonic() < deadline:
             try:
                 connect(own).close()
-            except (OSError, Closed):
+            except OSError, Closed:
                 break
             time.sleep(0.01)
         else:

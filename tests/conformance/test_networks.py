@@ -29,7 +29,7 @@ def first_bytes(broker: ShippedBroker) -> bytes:
         ):
             secured.sendall(b"GET /healthz HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\n\r\n")
             return secured.recv(100)
-    except (ConnectionError, ssl.SSLError):
+    except ConnectionError, ssl.SSLError:
         return b""
 
 

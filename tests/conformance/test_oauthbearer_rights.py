@@ -205,7 +205,7 @@ def test_valid_jwt_logs_in_during_a_flood_of_unknown_key_ids(
             stranger.kid, count = f"guess-{number}-{count}", count + 1
             try:
                 login(broker, issuer.token(key=stranger)).close()
-            except (Refused, Closed, OSError):
+            except Refused, Closed, OSError:
                 pass
 
     attackers = [threading.Thread(target=attack, args=(number,), daemon=True) for number in range(12)]

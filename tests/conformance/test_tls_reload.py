@@ -406,7 +406,7 @@ class TestClients:
             log.wait_for("listeners.ssl.tls.crl_path has changed")
             try:
                 assert live.metadata().brokers
-            except (Closed, OSError):
+            except Closed, OSError:
                 assert time.time() >= end, "the connection stays while the list is valid"
             line = log.wait_for("has expired: its certificates are refused")
             assert "the CRL of CN=clients" in line

@@ -81,7 +81,7 @@ class AnyNode(Client):
             if self._at not in self._clients:
                 self._clients[self._at] = Client(self._connections[self._at])
             return method(self._clients[self._at], *arguments)
-        except (Closed, ConnectionError):
+        except Closed, ConnectionError:
             if self._at in self._clients:
                 self._clients.pop(self._at).close()
             return None

@@ -84,7 +84,7 @@ def held(value):
         return None
     try:
         return decoded(value.removeprefix("\ufeff").encode(errors="replace"))
-    except (ValueError, RecursionError):
+    except ValueError, RecursionError:
         return None
 
 
@@ -107,7 +107,7 @@ def compare(masking, config, value):
     try:
         original = decoded(value)
         valid = depth_of(original) <= NESTING_MAX
-    except (ValueError, RecursionError):
+    except ValueError, RecursionError:
         original, valid = None, False
     assert (_rules()[1].refusal(value) is None) == valid
     masked = masking.masked(value)

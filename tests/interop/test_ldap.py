@@ -100,7 +100,7 @@ def is_token_valid(broker, token):
 def is_ended(client):
     try:
         client.metadata()
-    except (Closed, OSError):
+    except Closed, OSError:
         return True
     return False
 

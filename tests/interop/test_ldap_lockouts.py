@@ -256,7 +256,7 @@ def test_token_does_not_escape_the_denials_of_a_deny_only_group(broker, members,
 def has_ended(client):
     try:
         client.metadata()
-    except (Closed, OSError):
+    except Closed, OSError:
         return True
     return False
 

@@ -300,7 +300,7 @@ def exchanged_token(place: Place, holder: Holder) -> Iterator[Holder]:
 def _answers(client: Client) -> bool:
     try:
         return bearer.works(client)
-    except (Closed, OSError):
+    except Closed, OSError:
         return False
 
 
@@ -326,7 +326,7 @@ def kafka_login(place: Place, holder: Holder) -> Iterator[Works]:
         try:
             with holder.connect() as client:
                 return _answers(client)
-        except (Refused, Closed, OSError):
+        except Refused, Closed, OSError:
             return False
 
     yield works

@@ -178,7 +178,7 @@ def test_listener_admits_only_addresses_on_both_the_brokers_list_and_its_own(sit
         connection = keep(https(site, listener, files, source))
         try:
             connection.connect()
-        except (ConnectionError, ssl.SSLEOFError, ssl.SSLZeroReturnError):
+        except ConnectionError, ssl.SSLEOFError, ssl.SSLZeroReturnError:
             return False
         return True
 

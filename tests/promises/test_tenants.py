@@ -101,7 +101,7 @@ def reached(broker, listener, account=None, **options):
     try:
         with Client(replace(connection, **options)) as client:
             return realms_in(ask(client, m.MetadataRequest(topics=None)))
-    except (Refused, Closed, ssl.SSLError):
+    except Refused, Closed, ssl.SSLError:
         return None
 
 

@@ -152,5 +152,5 @@ class FakeCloudKms(ScriptedServer):
             return failure("FAILED_PRECONDITION")
         try:
             return 200, checked("plaintext", self._material[name].decrypt(blob[:16], blob[16:], associated))
-        except (KeyError, ValueError, InvalidTag):
+        except KeyError, ValueError, InvalidTag:
             return failure("INVALID_ARGUMENT", "Decryption failed: the ciphertext is invalid.")

@@ -70,7 +70,7 @@ class MotoServer:
                 urllib.request.urlopen(f"{self.url}/moto-api/", timeout=5).close()
             except urllib.error.HTTPError:
                 return
-            except (urllib.error.URLError, ConnectionError):
+            except urllib.error.URLError, ConnectionError:
                 time.sleep(_POLL_SECONDS)
             else:
                 return
@@ -196,7 +196,7 @@ class ScriptedKms(ScriptedServer):
         blob = b64decode(body["CiphertextBlob"])
         try:
             plain = AESGCM(key.secret).decrypt(blob[:12], blob[12:], _context(body))
-        except (InvalidTag, ValueError):
+        except InvalidTag, ValueError:
             return _error("InvalidCiphertextException", "")
         return 200, {"KeyId": key.arn, "Plaintext": b64encode(plain).decode()}
 

@@ -155,6 +155,6 @@ class TransitServer(ScriptedServer):
         try:
             sealed, associated = b64decode(sealed_text), b64decode(body.get("associated_data", ""))
             plain = AESGCM(key.versions[version]).decrypt(sealed[:12], sealed[12:], associated)
-        except (InvalidTag, ValueError):
+        except InvalidTag, ValueError:
             return 400, {"errors": ["cipher: message authentication failed"]}
         return 200, {"data": {"plaintext": b64encode(plain).decode()}}

@@ -55,7 +55,7 @@ async def apply_worker_acks(
 def _parse_worker_acks(text: str) -> WorkerAcks | None:
     try:
         return _ACKS.decode(text.removesuffix("\0"))  # confluent-kafka sends the end of a C string.
-    except (MsgspecError, UnicodeError):
+    except MsgspecError, UnicodeError:
         return None
 
 

@@ -64,7 +64,7 @@ def _open_keyring(path: Path, settings: EncryptionConfig, old_passphrase: Callab
     try:
         keyring.is_sealed()
         return keyring
-    except (KeyMismatch, KeyringSealed):
+    except KeyMismatch, KeyringSealed:
         keyring = KeyringFile(PrivateOsFiles(), str(path), old_passphrase)
     try:
         keyring.is_sealed()

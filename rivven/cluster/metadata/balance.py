@@ -91,7 +91,7 @@ class Scope(NamedTuple):
 
 
 Planning = Generator[None, None, list[Move]]
-_Steps = Generator[None, None, None]
+_Steps = Generator[None]
 
 
 class _Counts:

@@ -139,7 +139,7 @@ def unpack(data: bytes) -> Any:
     """Decodes what `pack` encoded. Raises UNSUPPORTED_VERSION for an unknown type or field."""
     try:
         return _from_wire(msgpack.decode(data))
-    except (MsgspecError, LookupError, TypeError, ValueError, AttributeError, RecursionError):
+    except MsgspecError, LookupError, TypeError, ValueError, AttributeError, RecursionError:
         raise RivvenError(
             "another node does not understand this metadata change; finish the upgrade of all nodes",
             ErrorCode.UNSUPPORTED_VERSION,

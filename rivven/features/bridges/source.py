@@ -249,6 +249,6 @@ def _tls_context(settings: SourceSettings) -> ssl.SSLContext:
         if key := settings["ssl.key.pem"]:
             certificate = settings["ssl.certificate.pem"]
             install_certificate(context, certificate.encode(), key.encode(), settings["ssl.key.password"])
-    except (OSError, ValueError, TypeError):  # TypeError: the text is not ASCII.
+    except OSError, ValueError, TypeError:  # TypeError: the text is not ASCII.
         raise SourceFailed("trust", f"{name} of the source's properties cannot be used") from None
     return context

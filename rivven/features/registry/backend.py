@@ -84,7 +84,7 @@ class RegistryBackend:
             return False
         try:
             await self._catching_up.wait(seconds)
-        except (TimeoutError, RivvenError):
+        except TimeoutError, RivvenError:
             return False
         return True
 

@@ -128,7 +128,7 @@ class RegistryRequest(RegistryView):
             path, reason = from_msgspec(error)
             where = ".".join(map(str, path)) or "the body"
             raise RegistryRefusal(code, f"Invalid request: {where} {reason}") from None
-        except (MsgspecError, UnicodeError, RecursionError):
+        except MsgspecError, UnicodeError, RecursionError:
             raise RegistryRefusal(400, "The body is not JSON") from None
 
     # -- subjects --------------------------------------------------------------------------------------------

@@ -106,7 +106,7 @@ def decode_cursor(text: str) -> Cursor:
             (valid_ms,) = _TIME.unpack_from(data)
             data = data[_TIME.size :]
         positions = [Position(*fields) for fields in _POSITION.iter_unpack(data)]
-    except (ValueError, struct.error):
+    except ValueError, struct.error:
         raise refusal from None
     if not 1 <= len(positions) <= (PARTITIONS_MAX if partition == _ALL else 1):
         raise refusal

@@ -28,7 +28,7 @@ class TopicFinder:
         """Waits for all earlier changes of topics. Raises RivvenError."""
         try:
             await self._catch_up.wait(CATCH_UP_SECONDS)
-        except (RivvenError, TimeoutError):
+        except RivvenError, TimeoutError:
             reason = "this node cannot tell now whether the topic exists"
             raise RivvenError(reason, ErrorCode.BROKER_NOT_AVAILABLE) from None
 

@@ -61,5 +61,5 @@ def _parse_json_body(body: bytes) -> Any:
     except json.JSONDecodeError as error:
         reason = f"is not JSON at line {error.lineno} column {error.colno}"
         raise wrong_field(f"body.{error.pos}", reason) from None
-    except (ValueError, RecursionError):
+    except ValueError, RecursionError:
         raise Problem(400, "the body is not JSON") from None

@@ -153,7 +153,7 @@ class Console:
             raise Problem(413, f"this body needs a Content-Length of at most {RETURNED_BYTES_MAX}")
         try:
             returned = json.decode(await read_body(request.receive), type=Returned)
-        except (MsgspecError, UnicodeDecodeError):
+        except MsgspecError, UnicodeDecodeError:
             raise Problem(422, "the provider's answer lacks its code or its state") from None
         identity, logout_url = await sso.finish(returned, peer)
         cookie, token = self._logins.begin(identity, BEARER, peer, logout_url)

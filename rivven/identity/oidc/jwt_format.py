@@ -78,7 +78,7 @@ def strict_object(data: bytes, what: str) -> dict[str, Any]:
         )
     except MalformedJwt as error:
         raise MalformedJwt(f"{what}: {error}") from None
-    except (ValueError, RecursionError):  # invalid UTF-8 or JSON, a huge number or too deep nesting
+    except ValueError, RecursionError:  # invalid UTF-8 or JSON, a huge number or too deep nesting
         raise MalformedJwt(f"{what}: the content is not JSON") from None
     if not isinstance(found, dict):
         raise MalformedJwt(f"{what}: the content is not a JSON object")

@@ -204,7 +204,7 @@ class ProviderLogins:
         """Returns None once it is certain that the provider may see this login."""
         try:
             await self._cluster.catch_up(self.section.timeout_secs)
-        except (RivvenError, TimeoutError):
+        except RivvenError, TimeoutError:
             self._metrics.password_provider_answered("login", "unavailable")
             return Unavailable(
                 "it is not asked: without the controller, this node may not know all local users"

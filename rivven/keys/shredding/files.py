@@ -96,7 +96,7 @@ class ErasureFiles:
         try:
             erasure, names = json.loads(found[1])
             return ErasurePlan(decode(erasure), tuple(names))
-        except (ValueError, TypeError):
+        except ValueError, TypeError:
             raise KeyFileRefused(
                 f"{self._plan_path(order_id)}: does not hold a plan for shredding a topic"
             ) from None
@@ -195,7 +195,7 @@ class ErasureFiles:
         try:
             fields: dict[str, Any] = json.loads(self.read_certificate(certificate_id) or b"")
             needed = (fields["topic"]["name"], fields["state"], fields["finished_at"])
-        except (ValueError, KeyError, TypeError, RecursionError):
+        except ValueError, KeyError, TypeError, RecursionError:
             return None
         return fields if all(isinstance(certificate_id, str) for certificate_id in needed) else None
 
@@ -219,7 +219,7 @@ class ErasureFiles:
                 )
                 for partition, part in content.items()
             }
-        except (ValueError, KeyError, TypeError, AttributeError):
+        except ValueError, KeyError, TypeError, AttributeError:
             raise KeyFileRefused(f"{path}: does not hold a list of plain segments") from None
 
     def remember_plain(self, topic_id: UUID, found: Mapping[int, Collection[FormerlyPlain]]) -> None:
@@ -263,7 +263,7 @@ class ErasureFiles:
         try:
             content: Any = json.loads(found[1])
             return {str(kek): str(name) for kek, name in content.items()}
-        except (ValueError, AttributeError):
+        except ValueError, AttributeError:
             raise KeyFileRefused(f"{self._keks}: does not hold a list of KEKs") from None
 
     def remember_keks(self, found: Mapping[str, str]) -> dict[str, str]:
@@ -294,7 +294,7 @@ def _has_pending_keks(fields: dict[str, Any]) -> bool:
     """Whether a certificate lists keys that are yet to be destroyed."""
     try:
         waiting = [key["key_id"] for key in fields["key_encryption_keys"] if not key["destroyed"]]
-    except (KeyError, TypeError):
+    except KeyError, TypeError:
         return False
     return bool(waiting) and all(
         isinstance(moment, str) for moment in (*waiting, fields.get("pending_until"))

@@ -133,7 +133,7 @@ class CompactionPass:
             steps = self._rewrite(group, SegmentWriter(self._files.open(target.path, "new"), seal))
         try:
             result = next(steps)
-        except (OSError, CorruptMessage, StorageFailed):
+        except OSError, CorruptMessage, StorageFailed:
             self._files.remove(target.path)
             raise
         if result is None:

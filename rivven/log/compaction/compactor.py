@@ -465,7 +465,7 @@ class Compactor:
         tag = secrets.token_hex(8)
         try:
             end_offset = await self._map_and_rewrite(lane, tag, log, view, plan)
-        except (OSError, RivvenError):
+        except OSError, RivvenError:
             await self._end_pass(lane, tag)
             raise
         await self._end_pass(lane, tag)

@@ -354,7 +354,7 @@ class Reencryptor:
                 segment.base_offset, segment.end_offset, size, segment.max_timestamp, path, sealed=True
             )
             replaced = await log.replace_segments([segment.base_offset], prepared)
-        except (OSError, RivvenError):
+        except OSError, RivvenError:
             await self._remove(log, path)
             raise
         if not replaced:

@@ -203,7 +203,7 @@ class SegmentEraser:
             prepared = swap.PreparedSegment(base, closed.end_offset, written, -1, path, sealed)
             if segment.retired or not await log.replace_segments([base], prepared):
                 raise NotYet("a segment was replaced during the erasure, which will try again")
-        except (OSError, RivvenError):
+        except OSError, RivvenError:
             await run_on_worker(context.threads, context.janitor, partial(swap.discard, context.files, path))
             raise
 

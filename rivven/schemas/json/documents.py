@@ -101,7 +101,7 @@ def _meta_schema(address: str) -> Subschema | None:
         resources = [(BASE, {"$ref": DRAFTS[number]})]
         registry = jsonschema_rs.Registry(resources, _LIBRARY_DRAFTS[number], retriever=_refuse_retrieval)
         return cast(Subschema, registry.resolver(BASE).lookup(address).contents)
-    except (ValueError, jsonschema_rs.ReferencingError):
+    except ValueError, jsonschema_rs.ReferencingError:
         return None
 
 

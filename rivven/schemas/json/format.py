@@ -74,7 +74,7 @@ def decode(source: SchemaSource, payload: bytes) -> Any:
 def encode(source: SchemaSource, value: Any) -> bytes:
     try:
         payload = json.dumps(value, ensure_ascii=False, allow_nan=False, separators=(",", ":")).encode()
-    except (TypeError, ValueError, RecursionError):
+    except TypeError, ValueError, RecursionError:
         raise InvalidValue("the value cannot be written as JSON") from None
     misfit = _validator(source).find_violation(payload)
     if misfit is not None:

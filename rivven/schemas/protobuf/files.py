@@ -74,7 +74,7 @@ def _as_text(text: str, known: Mapping[str, str]) -> str:
         raise InvalidSchema("the schema is empty")
     try:
         file = FileDescriptorProto.FromString(base64.b64decode(text.strip(), validate=True))
-    except (ValueError, DecodeError):
+    except ValueError, DecodeError:
         return text
     if not file.ListFields():
         return text

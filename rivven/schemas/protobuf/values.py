@@ -33,7 +33,7 @@ def decoded(files: ProtoFiles, payload: bytes) -> Any:
             preserving_proto_field_name=True,
             descriptor_pool=files.pool,
         )
-    except (DecodeError, json_format.Error, TypeError, ValueError, RecursionError):
+    except DecodeError, json_format.Error, TypeError, ValueError, RecursionError:
         raise InvalidValue(
             f"the payload is not a valid {kind.full_name} message, or cannot be converted to JSON"
         ) from None
@@ -61,7 +61,7 @@ def encoded(files: ProtoFiles, value: Any) -> bytes:
 def _try_fill_message(message: Message, members: Any, files: ProtoFiles) -> bool:
     try:
         json_format.ParseDict(members, message, descriptor_pool=files.pool, max_recursion_depth=NESTING_MAX)
-    except (json_format.Error, TypeError, ValueError, AttributeError, OverflowError, RecursionError):
+    except json_format.Error, TypeError, ValueError, AttributeError, OverflowError, RecursionError:
         return False
     return True
 

@@ -113,7 +113,7 @@ def reached(connection, host="localhost"):
     try:
         with Client(connection, context=connection.ca and Asking(connection, host)) as client:
             return place_of(client)
-    except (Refused, Closed, ssl.SSLError):
+    except Refused, Closed, ssl.SSLError:
         return None
 
 

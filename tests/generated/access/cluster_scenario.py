@@ -342,7 +342,7 @@ def _visible_topics(client):
 def _has_ended(client):
     try:
         client.metadata()
-    except (Closed, OSError):
+    except Closed, OSError:
         return True
     return False
 

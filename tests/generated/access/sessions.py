@@ -144,6 +144,6 @@ class Session:
 
         try:
             return exchange()
-        except (ConnectionError, ssl.SSLEOFError):  # The broker closes idle connections.
+        except ConnectionError, ssl.SSLEOFError:  # The broker closes idle connections.
             self._http.close()
             return exchange()

@@ -41,7 +41,7 @@ class Field:
     type_names: list[str] = field(default_factory=list)
     """All names that its record or enum has had. The last is the present one."""
     symbols: list[str] = field(default_factory=list)
-    fields: list["Field"] = field(default_factory=list)
+    fields: list[Field] = field(default_factory=list)
 
 
 class Shape:

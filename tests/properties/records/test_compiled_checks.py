@@ -58,7 +58,7 @@ def by_python(body: bytes, count: int, base: int, rules: RecordRules) -> int:
     )
     try:
         largest, in_sequence = check_records(header, body, rules)
-    except (RecordsUnreadable, InvalidRecord):
+    except RecordsUnreadable, InvalidRecord:
         return LOOK_CLOSER
     return largest if in_sequence else LOOK_CLOSER
 

@@ -115,7 +115,7 @@ def test_parsing_damaged_batches_raises_only_typed_errors(
         for position, header in iterate_batches(batch):
             list(read_records(batch, position, header, 1 << 16))
             open_and_validate(batch[position:], RecordRules(keyed=True), 1, 1 << 16, inflate_limit=1 << 16)
-    except (RecordsUnreadable, CorruptBatch, RivvenError):
+    except RecordsUnreadable, CorruptBatch, RivvenError:
         pass
 
 

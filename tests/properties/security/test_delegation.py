@@ -148,7 +148,7 @@ class World:
             change = pick([rules.assign, rules.assign, rules.unassign])
             command = change(pick(["t", "t", *NAMESPACES]), role, pick(MEMBERS))
             return subject, Operation.RBAC_ASSIGNMENT_MANAGE, command
-        except (NotDelegated, RivvenError):
+        except NotDelegated, RivvenError:
             return None
 
     def commit(self, subject, right, command):

@@ -32,7 +32,7 @@ class Fetched:
             SimpleNamespace(fetched=self.counted.append, denied=self.refused.append),
         )
 
-    def begin(self, request: Any) -> "asyncio.Task[Any]":
+    def begin(self, request: Any) -> asyncio.Task[Any]:
         self.context = context(12)
         return asyncio.ensure_future(self.handler.fetch(self.context, request))
 

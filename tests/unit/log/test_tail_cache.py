@@ -260,7 +260,7 @@ def test_tail_cache_and_disk_return_the_same_read_results(config, seed):
                     log.advance_start(somewhere)
                 else:
                     b.threads.advance(SWEEP_SECONDS)
-            except (StorageFailed, OffsetOutOfRange):
+            except StorageFailed, OffsetOutOfRange:
                 assert log.online
             b.settle()
             b.files.faults.clear()

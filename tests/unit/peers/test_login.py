@@ -48,7 +48,7 @@ async def is_served(end: End) -> bool:
     end.send(b"ping", REQUEST, Call.SUBMIT)
     try:
         return await end.frame() == (ANSWER, b"ping")
-    except (asyncio.IncompleteReadError, OSError):
+    except asyncio.IncompleteReadError, OSError:
         return False
 
 

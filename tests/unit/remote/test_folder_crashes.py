@@ -233,7 +233,7 @@ async def test_folder_that_vanishes_during_a_call_gives_no_answer_about_objects(
         bucket.pulse = vanish
         try:
             await CALLS[call](bucket)
-        except (NoFolder, NoVerdict):
+        except NoFolder, NoVerdict:
             assert not stored(files)
         else:
             assert step > 1 and not files.exists("/unmounted")

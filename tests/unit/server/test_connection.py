@@ -326,7 +326,7 @@ async def test_socket_read_that_would_block_keeps_no_buffer_alive() -> None:
     class Buffer(bytearray):
         pass
 
-    def read_into(transport: PlainTransport) -> "weakref.ref[Buffer]":
+    def read_into(transport: PlainTransport) -> weakref.ref[Buffer]:
         buffer = Buffer(16)
         with pytest.raises(WouldBlock):
             transport.receive_into(memoryview(buffer))

@@ -111,7 +111,7 @@ class Link:
             return True
         return False
 
-    def connect(self, context: ssl.SSLContext, name: str | None = "localhost", change=None) -> "Talk":
+    def connect(self, context: ssl.SSLContext, name: str | None = "localhost", change=None) -> Talk:
         """The handshake of OpenSSL's client. `change` may alter each flight. Raises ssl.SSLError."""
         talk = Talk(self, context, name)
         for flight in range(4):

@@ -81,7 +81,7 @@ def test_key_file_with_a_posix_acl_counts_as_exposed(tmp_path):
     listed = struct.pack("<I", 2) + b"".join(struct.pack("<HHI", *entry) for entry in entries)
     try:
         os.setxattr(key, "system.posix_acl_access", listed)
-    except (OSError, AttributeError):
+    except OSError, AttributeError:
         pytest.skip("this file system has no access lists")
     assert is_open(key)
 

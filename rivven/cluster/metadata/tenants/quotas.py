@@ -20,6 +20,6 @@ def quota_changes(given: Mapping[str, float | str | None]) -> QuotaChanges:
         try:
             plain = to_plain_number("bytes", value) if isinstance(value, str) and name in _IN_BYTES else value
             changes.append(("rules" if name == "acls" else name, None if plain is None else float(plain)))
-        except (ValueError, OverflowError):
+        except ValueError, OverflowError:
             raise InvalidRequest(f"the value of the quota {name} is not a valid number or size") from None
     return tuple(changes)

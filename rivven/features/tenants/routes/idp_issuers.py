@@ -96,7 +96,7 @@ def _check_authorities(pem: str) -> None:
         raise ValueError("ca_pem holds a private key; give certificates only")
     try:
         client_context(ca_pem=pem)
-    except (OSError, ValueError, TypeError):  # TypeError: not ASCII
+    except OSError, ValueError, TypeError:  # TypeError: not ASCII
         raise ValueError("ca_pem is not certificates in PEM") from None
 
 

@@ -38,7 +38,7 @@ async def folder_end_offset(store: RemoteStore, topic_id: UUID, era: int, index:
         try:
             stored = (await store.bucket.get(folder + HEAD_NAME, 0, MANIFEST_BYTES_MAX)).data
             return decode_head(folder, sealing.strip_signature(stored)).end
-        except (Missing, Altered):
+        except Missing, Altered:
             return 0
 
 

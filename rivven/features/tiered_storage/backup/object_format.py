@@ -163,7 +163,7 @@ def unseal(key: str, stored: bytes, secret: bytes) -> bytes:
     line, _, rest = stored.partition(b"\n")
     try:
         return zlib.decompress(AESGCM(secret).decrypt(rest[:_NONCE_BYTES], rest[_NONCE_BYTES:], line))
-    except (InvalidTag, ValueError):
+    except InvalidTag, ValueError:
         raise Altered(
             f"the backup object {key} is not what was written: it is damaged or was altered"
         ) from None
@@ -184,7 +184,7 @@ def parse_label(key: str, stored: bytes, kind: type[L]) -> L:
     """Parses an object's label. Raises Altered if it is invalid, or of another format or generation."""
     try:
         label = json.decode(stored.partition(b"\n")[0], type=kind)
-    except (ValueError, RecursionError):
+    except ValueError, RecursionError:
         raise Altered(
             f"the backup object {key} is not what was written: it is damaged or was altered"
         ) from None

@@ -107,7 +107,7 @@ class _PieceReader:
             return
         try:
             await self._read(piece, whole=suspected or piece.size <= SMALL_BYTES)
-        except (Missing, Altered):
+        except Missing, Altered:
             self._confirmed += known is not None
             self._reads_all = self._reads_all or known is None  # The listing hides this kind of damage.
             raise

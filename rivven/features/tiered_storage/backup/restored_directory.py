@@ -246,7 +246,7 @@ def _restore_keys(
 def _has_kek(provider: BuiltInProvider, kek: str) -> bool:
     try:
         return provider.state(kek) != "destroyed"
-    except (KeyGone, KeyRefused):
+    except KeyGone, KeyRefused:
         return False
 
 

@@ -54,5 +54,5 @@ def correct_source_position(history: PositionHistory) -> Record | None:
 def _parse_position(record: Record) -> _Position | None:
     try:
         return json.decode(record.value or b"", type=_Position)
-    except (DecodeError, UnicodeDecodeError, RecursionError):
+    except DecodeError, UnicodeDecodeError, RecursionError:
         return None

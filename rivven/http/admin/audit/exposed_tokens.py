@@ -101,7 +101,7 @@ def unexpired_jwt(text: str, now_ms: int) -> ExposedToken | None:
         claims = json.loads(urlsafe_b64decode(payload + "=="))
         if claims["exp"] > now_ms / 1000:
             return ExposedToken(kind="jwt", id=ascii(claims.get("jti") or claims.get("sub"))[:200].strip("'"))
-    except (ValueError, TypeError, KeyError, RecursionError):
+    except ValueError, TypeError, KeyError, RecursionError:
         pass
     return None
 

@@ -97,7 +97,7 @@ class Party:
                 self._http.request(method, url, content, {"Content-Type": kind, **headers})
                 answer = self._http.getresponse()
                 return Answer(answer.status, dict(answer.getheaders()), answer.read())
-            except (ConnectionError, ssl.SSLEOFError):  # The broker closes idle connections.
+            except ConnectionError, ssl.SSLEOFError:  # The broker closes idle connections.
                 self._http.close()
                 if last:
                     raise
