@@ -209,6 +209,15 @@ class Client(Wire):
         request = m.OffsetCommitRequest(group_id=group, topics=topics)
         return int(self._when_loaded(ApiKey.OFFSET_COMMIT, 8, request).topics[0].partitions[0].error_code)
 
+    def commit_for_a_moment(self, group: str, topic: str) -> None:
+        """Commits the offset 0 with a retention of one millisecond, as version 2 of OffsetCommit can."""
+        kind = m.OffsetCommitRequest
+        assert self.commit(group, topic, 0) == 0  # It waits for the coordinator.
+        partition = kind.OffsetCommitRequestPartition(partition_index=0, committed_offset=0)
+        topics = [kind.OffsetCommitRequestTopic(name=topic, partitions=[partition])]
+        answer = self.call(ApiKey.OFFSET_COMMIT, 2, kind(group_id=group, retention_time_ms=1, topics=topics))
+        assert answer.topics[0].partitions[0].error_code == 0
+
     def committed(self, group: str, topic: str) -> Any:
         """The committed entry of partition 0."""
         topics = [m.OffsetFetchRequest.OffsetFetchRequestTopic(name=topic, partition_indexes=[0])]

@@ -31,7 +31,8 @@ DENIED = E.TOPIC_AUTHORIZATION_FAILED
 @pytest.fixture(scope="module")
 def w(tmp_path_factory):
     """The broker and both tenants, with the calls of the SDK (`exporter`) and the wire (`owner`) of each."""
-    with ShippedBroker(tmp_path_factory.mktemp("broker")).unharmed() as broker:
+    settings = {"offsets.retention.check.interval.ms": 500}
+    with ShippedBroker(tmp_path_factory.mktemp("broker"), settings=settings).unharmed() as broker:
         acme, zeta = make_tenant(broker, "acme"), make_tenant(broker, "zeta", ("prod", "dev"))
         with (
             acme.admin() as exporter,
@@ -211,6 +212,31 @@ def test_group_reading_an_imported_topic_protects_it_from_deletion(w, topic, ali
     assert w.owner.delete_topic(topic) == E.POLICY_VIOLATION
     member.beat(member_epoch=-1)
     assert w.owner.delete_topic(topic) == 0
+
+
+def test_importers_offsets_outlast_the_owners_suspension_and_others_expire(w):
+    paused = make_tenant(w.broker, "paused")
+    with paused.admin() as exporter:
+        exporter.create_topic("orders")
+        exporter.export_topic("orders", to="zeta/prod")
+    alias, own = (
+        w.importer.import_topic("paused/prod/orders", alias="paused")["alias"],
+        w.reader.create_topic(),
+    )
+    assert w.reader.commit("joins", alias, 0) == 0
+
+    def outlasts_a_sweep():
+        for _ in range(3):  # By then a whole sweep has passed.
+            w.reader.commit_for_a_moment("idle", own)
+            until(lambda: w.reader.committed("idle", own).committed_offset == -1)
+        return w.reader.committed("joins", own).committed_offset == 0
+
+    with admin_of(w.broker) as operator:
+        operator.suspend_tenant("paused")
+        w.reader.commit_for_a_moment("joins", own)
+        assert outlasts_a_sweep()
+        operator.resume_tenant("paused")
+    assert outlasts_a_sweep()
 
 
 def test_imported_topic_is_still_readable_after_a_broker_restart(w, alias):

@@ -5,6 +5,7 @@ from uuid import uuid4
 import pytest
 
 from rivven.cluster.metadata.commands import CreateTopic, DeleteTopic
+from rivven.cluster.metadata.forwarding import pack
 from rivven.cluster.metadata.tenants import resource_counts, topic_sharing
 from rivven.cluster.metadata.tenants.realms import (
     ChangeTenant,
@@ -17,7 +18,12 @@ from rivven.cluster.metadata.tenants.realms import (
 from rivven.cluster.metadata.tenants.topic_sharing import ExportTopic, ImportTopic, export_granting_read
 from rivven.cluster.metadata.topics import Topics
 from rivven.errors import ErrorCode
+from rivven.groups.commands import CommitOffsets, ExpireOffsets, OffsetToCommit
+from rivven.groups.groups import GroupMachine
+from rivven.groups.settings import GroupSettings
+from rivven.machine.state_machine import Moment
 from tests.unit.cluster.metadata.deciding import FULL, refusal, restored, run
+from tests.unit.moments import DAY_MS, TODAY_MS
 
 OWNER, READER = "acme/default", "zeta/prod"
 
@@ -67,6 +73,43 @@ def test_suspended_tenant_shares_no_exported_topics(machine, source):
     assert export_granting_read(machine.image, READER, source) is None
     run(machine, ChangeTenant("acme", state="active"))
     assert export_granting_read(machine.image, READER, source)
+
+
+def test_offsets_that_depend_on_a_suspended_tenant_expire_only_a_retention_after_it_resumes(machine, source):
+    own = run(machine, CreateTopic(stored(machine, READER, "own"), uuid4())).name
+    topics_of = {
+        stored(machine, OWNER, "billing"): [source],
+        stored(machine, READER, "joins"): [source, own],
+        stored(machine, READER, "unrelated"): [own],
+    }
+    image = machine.image
+    groups = GroupMachine(GroupSettings(retention_ms=7 * DAY_MS), lambda: image)
+
+    def ask(command, day):
+        date_ms = TODAY_MS + day * DAY_MS
+        outcome = groups.decide(command, 0, Moment(1 + day * DAY_MS, date_ms, date_ms))
+        for event in outcome.events + outcome.volatile:
+            groups.apply(event)
+
+    def offsets_on(day):
+        ask(ExpireOffsets(tuple(topics_of)), day)
+        return [len(groups.offsets_of(group)) for group in topics_of]
+
+    for group, topics in topics_of.items():
+        ask(CommitOffsets(group, tuple(OffsetToCommit(topic, 0, 4, 0, "") for topic in topics)), 0)
+    run(machine, ChangeTenant("acme", state="suspended"), TODAY_MS)
+    assert offsets_on(100) == [1, 2, 0]
+    run(machine, ChangeTenant("acme", state="active"), TODAY_MS + 100 * DAY_MS)
+    run(machine, ChangeTenant("acme", state="active", display_name="Acme"), TODAY_MS + 105 * DAY_MS)
+    image = restored(machine).image
+    assert offsets_on(106) == [1, 2, 0]
+    assert offsets_on(107) == [0, 0, 0]
+
+
+def test_no_reply_has_the_time_of_a_resumption_which_an_older_node_would_refuse(machine, source):
+    run(machine, ChangeTenant("acme", state="suspended"))
+    for change in {"state": "active"}, {"audit_days": 3}, {}:
+        assert b"resumed_ms" not in pack(run(machine, ChangeTenant("acme", **change), TODAY_MS))
 
 
 def test_recreated_namespace_inherits_no_imports_and_no_right_to_import(machine, source):
