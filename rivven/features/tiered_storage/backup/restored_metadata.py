@@ -9,7 +9,7 @@ being reassigned to its old replicas. So the founder serves at once, and joining
 from __future__ import annotations
 
 from collections.abc import Callable, Collection, Iterator
-from typing import Any, Final
+from typing import Any
 from uuid import UUID
 
 from msgspec.structs import replace
@@ -19,7 +19,12 @@ from rivven.cluster.metadata.bucket_folders import FolderReleased
 from rivven.cluster.metadata.bucket_key_holders import History, RemoteKeyState, storage_before_restore
 from rivven.cluster.metadata.commands import DeleteTopic
 from rivven.cluster.metadata.controller import MetadataMachine
-from rivven.cluster.metadata.identifiers import ClusterInitialised, Identifiers, ProducerIdsReserved
+from rivven.cluster.metadata.identifiers import (
+    PRODUCER_IDS_LEAP,
+    ClusterInitialised,
+    Identifiers,
+    ProducerIdsReserved,
+)
 from rivven.cluster.metadata.image import MetadataImage
 from rivven.cluster.metadata.key_operations import KeyOrder, KeyOrders, MemberKeys, OrderPart
 from rivven.cluster.metadata.lost_schema_ids import skip_schema_ids
@@ -31,9 +36,6 @@ from rivven.cluster.metadata.replica_history import Holders, TopicHolders
 from rivven.cluster.metadata.tenants.deletions import ShardsCleared
 from rivven.cluster.metadata.topic_settings import ALWAYS
 from rivven.cluster.metadata.topics import Placed, TopicDeleted
-
-PRODUCER_IDS_LEAP: Final = 1000 * RECOVERY_LEAP
-"""The producer ids to skip, since the old cluster may have issued ids after its last snapshot."""
 
 _OF_A_CLUSTER = NodeEvent | Placed | TopicHolders | MemberKeys | KeyOrder | OrderPart
 
