@@ -208,6 +208,7 @@ class Consent:
     topics: tuple[str, ...]
     groups: tuple[str, ...] = ()
     unmask: tuple[str, ...] = ()
+    shares_mask_secret: bool = False
 
 
 class Revocable(Protocol):

@@ -285,6 +285,7 @@ class ConsentInfo(TypedDict):
     topics: list[str]
     groups: list[str]
     unmask: list[str]
+    share_mask_secret: NotRequired[bool]
     region: str | None
     giver: str
     token_id: str
@@ -300,6 +301,7 @@ class ConsentSecret(TypedDict):
     topics: list[str]
     groups: list[str]
     unmask: list[str]
+    share_mask_secret: NotRequired[bool]
     region: str | None
     giver: str
     token_id: str

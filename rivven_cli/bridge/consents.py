@@ -60,6 +60,12 @@ def _split_at_commas(given: tuple[str, ...]) -> list[str]:
     help="Send masked topics unmasked, to be masked at the target. Without RULE, this applies to all rules.",
 )
 @click.option(
+    "--share-mask-secret",
+    is_flag=True,
+    help="Hand the target the secret mask-token, so that keys get the same tokens after a fail-over. "
+    "Its holder can test guesses of all tokenised values.",
+)
+@click.option(
     "--region", metavar="REGION", help="The region of the target cluster; by default this cluster's region."
 )
 @click.option(
@@ -80,6 +86,7 @@ def allow(
     topics: tuple[str, ...],
     groups: tuple[str, ...],
     unmask: tuple[str, ...],
+    share_mask_secret: bool,
     region: str | None,
     ttl: int,
     directory: Path | None,
@@ -95,6 +102,8 @@ def allow(
         "region": region,
         "ttl_ms": ttl,
     }
+    if share_mask_secret:  # Nodes before 0.11.0 refuse the field.
+        body["share_mask_secret"] = True
     made = rest.create_consent(session.admin, body=body | {"unmask": _split_at_commas(unmask)})
     user = f"rivven-token:{made['token_id']}"
     shown = (
@@ -103,6 +112,7 @@ def allow(
         "topics",
         "groups",
         "unmask",
+        *(["share_mask_secret"] if share_mask_secret else []),
         "expires",
         "token",
         "kafka_user",
@@ -126,9 +136,9 @@ def allow(
 def consents(session: CliSession, all_: bool, output: str) -> None:
     """On the source cluster: list the permissions (consents) that bridges have to mirror topics."""
     found = rest.list_consents(session.admin)
-    show_rows(
-        output, [_row(each) for each in found if all_ or each["state"] in ("active", "refused")], _COLUMNS
-    )
+    rows = [_row(each) for each in found if all_ or each["state"] in ("active", "refused")]
+    shares_secret = any(row.get("share_mask_secret") for row in rows)
+    show_rows(output, rows, (*_COLUMNS, "share_mask_secret") if shares_secret else _COLUMNS)
 
 
 @click.command(short_help="On the source cluster: revoke a bridge's permission to mirror topics.")

@@ -48,6 +48,10 @@ class CopyAudit:
         _log.warning("bridge %s: %s", bridge.name, visible(reason))
         self._write(bridge, "bridge_change", "lift", {}, SUCCESS, reason)
 
+    def record_taken_secret(self, bridge: Bridge, text: str) -> None:
+        _log.info("bridge %s: %s", bridge.name, text)
+        self._write(bridge, "bridge_change", "take-secret", {}, SUCCESS, text)
+
     def flush(self) -> None:
         copied, self._copied = self._copied, {}
         for (_, topic, index), (bridge, first, end, size) in copied.items():

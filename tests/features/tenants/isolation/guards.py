@@ -132,6 +132,7 @@ NO_GUARDS = {
     "if context.names.owns(stored):": "It tells a queue that an import is masked, as its fetch is anyway.",
     "if self._context.names.owns(stored):": "It picks the topics whose masks and regions withhold schemas.",
     "names.owns(stored) and not (topic.internal": "It keeps imports out of what a bridge may miss.",
+    ".owns(stored) and self._stores_tokens(": "It keeps imports out. The wall is asked about the rest.",
     "filter(names.owns, groups)": "It keeps tenants' groups out of what a bridge of the root may miss.",
     "context.call.owns(group) and ": "It keeps tenants out of the gauge. The wall is asked about a reader.",
     "call.owns(wait.group_id)": "It keeps tenants out of the gauge. The wall is asked about a reader.",
