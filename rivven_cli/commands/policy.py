@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from dataclasses import replace
 from pathlib import Path
+from typing import TYPE_CHECKING
 
 import click
 
@@ -14,6 +15,9 @@ from rivven_cli.output import output_option, show_one, show_rows, warn
 from rivven_cli.session import CliSession, pass_session
 from rivven_client.admin import rest
 from rivven_shared.names.unknown_names import KnownNames
+
+if TYPE_CHECKING:
+    from rivven.rights.cedar.validated_policies import PolicyProblem
 
 _COLUMNS = ("level", "id", "file", "line", "reason")
 
@@ -50,8 +54,8 @@ def check(
     from rivven.core.plugin_lookup import how_to_install
     from rivven.rights.cedar.cedarpy_wrapper import CedarMissing
     from rivven.rights.cedar.linter import lint
-    from rivven.rights.cedar.policies import load_policies, load_schema
-    from rivven.rights.cedar.validated_policies import PoliciesRefused
+    from rivven.rights.cedar.policies import ignored_files, load_policies, load_schema
+    from rivven.rights.cedar.validated_policies import PoliciesRefused, PolicyProblem
 
     known = _known_names(session, rbac, live)
     try:
@@ -59,33 +63,21 @@ def check(
     except CedarMissing as error:
         raise CommandFailed(str(error), how_to_install("cedar")) from None
     except PoliciesRefused as refused:
-        rows = [
-            {
-                "level": "error",
-                "id": problem.id or None,
-                "file": problem.file,
-                "line": problem.line,
-                "reason": problem.reason,
-            }
-            for problem in refused.problems
-        ]
+        rows = [_row("error", problem) for problem in refused.problems]
     else:
-        rows = [
-            {
-                "level": finding.level,
-                "id": finding.policy.id,
-                "file": finding.policy.file,
-                "line": finding.policy.line,
-                "reason": finding.reason,
-            }
-            for finding in lint(book.policies.values(), known)
-        ]
-        if not rows:
-            facts = {"policies": len(book.policies), "findings": 0}
-            show_one(output, facts) if output == "table" else show_rows(output, [], _COLUMNS)
-            return Exit.OK
-    show_rows(output, rows, _COLUMNS)
+        rows = [_row(finding.level, finding.problem) for finding in lint(book, known)]
+    reason = "it is ignored, because no subfolder is read; move it into the directory itself"
+    rows += [_row("warning", PolicyProblem(str(path), 0, reason)) for path in ignored_files(directory)]
+    if not rows and output == "table":
+        show_one(output, {"policies": len(book.policies), "findings": 0})
+    else:
+        show_rows(output, rows, _COLUMNS)
     return Exit.FAILED if any(row["level"] == "error" for row in rows) else Exit.OK
+
+
+def _row(level: str, problem: PolicyProblem) -> dict[str, object]:
+    values = level, problem.id or None, problem.file, problem.line, problem.reason
+    return dict(zip(_COLUMNS, values, strict=True))
 
 
 @policy.command("schema")

@@ -31,9 +31,9 @@ class TenantsFeature:
     def open_policies(self) -> None:
         """Raises StartFailed for Cedar policies that cannot be used, even while there is no tenant."""
         s = self._s
-        self._policies = open_tenant_policies(s.config.tenants.policy_dir, s.metrics, s.clock)
-        if self._policies is not None:
-            s.tasks.spawn(self._policies.watch(), "policies of tenants")
+        self.policies = open_tenant_policies(s.config.tenants.policy_dir, s.metrics, s.clock)
+        if self.policies is not None:
+            s.tasks.spawn(self.policies.watch(), "policies of tenants")
 
     def start(self) -> None:
         """Starts tenants' audit trails, keys and deletions as soon as there has been a tenant."""
@@ -63,7 +63,7 @@ class TenantsFeature:
     def realm_builder(self) -> RealmBuilder:
         from rivven.features.tenants.realm_builder import RealmBuilder
 
-        return RealmBuilder(self._s, self._policies)
+        return RealmBuilder(self._s, self.policies)
 
     @cached_property
     def runtime(self) -> TenantRuntime:

@@ -22,9 +22,10 @@ from rivven.rights.cedar.expressions import (
     mentions_of,
     unconditional,
 )
+from rivven.rights.cedar.impossible_tests import PossibleRequests, misfit_of_action
 from rivven.rights.cedar.nesting_limit import NestedTooDeep, limit_nesting
 from rivven.rights.cedar.statements import line_of, split_statements
-from rivven.rights.cedar.vocabulary import CONTEXT
+from rivven.rights.cedar.vocabulary import ACTION, CONTEXT
 
 POLICIES_MAX = 10_000
 """The most policies in one directory. Parsing this many takes seconds and tens of megabytes.
@@ -122,6 +123,21 @@ class ValidatedPolicies:
         found = frozenset[str]().union(*(policy.mentions.context for policy in self.policies.values()))
         return frozenset(CONTEXT) if "*" in found else found
 
+    @cached_property
+    def impossible_tests(self) -> list[PolicyProblem]:
+        """The tests that the schema allows, but that no request can pass."""
+        groups = {
+            entity["uid"]["id"]: [(parent["type"], parent["id"]) for parent in entity["parents"]]
+            for entity in cedarpy_wrapper.action_entities(self.schema)
+            if entity["uid"]["type"] == ACTION
+        }
+        requests = PossibleRequests(groups)
+        return [
+            PolicyProblem(policy.file, policy.line, reason, policy.id)
+            for policy in self.policies.values()
+            for reason in requests.impossible_tests(policy.json)
+        ]
+
 
 def parse_policies(texts: Mapping[str, str], source: str, schema: Any) -> ValidatedPolicies:
     """Parse policy files (text by file name), and validate them against a Cedar schema.
@@ -194,15 +210,18 @@ def _check_policy_count(file: str, content: str, number: int, problems: list[Pol
 
 
 def _validate(policies: Mapping[str, Policy], source: str, schema: Any) -> list[PolicyProblem]:
-    problems = []
-    for name, reason in cedarpy_wrapper.validate(
-        (limit_nesting(policy.text) for policy in policies.values()), schema
-    ):
+    problems, fitting = [], []
+    for each in policies.values():
+        if misfit := misfit_of_action(each.json):
+            problems.append(PolicyProblem(each.file, each.line, misfit, each.id))
+        else:
+            fitting.append(limit_nesting(each.text))
+    for name, reason in cedarpy_wrapper.validate(fitting, schema):
         policy = policies.get(name)
         location = (policy.file, policy.line) if policy else (source, 0)
         problems.append(PolicyProblem(*location, reason, name))
     for policy in policies.values():
         for attribute in sorted(policy.mentions.context - set(CONTEXT) - {"*"}):
-            reason = f"context.{attribute} is known to the schema but not to the broker"
+            reason = f"no request has context.{attribute}; the context has {', '.join(CONTEXT)}"
             problems.append(PolicyProblem(policy.file, policy.line, reason, policy.id))
     return problems

@@ -11,7 +11,7 @@ from tests.conformance.client import Client, batch
 from tests.shipped.broker import ADMIN, RIVVEN, ShippedBroker
 from tests.shipped.command import execute
 from tests.shipped.connection import Account
-from tests.shipped.tenants import make_tenant
+from tests.shipped.tenants import api_of, make_tenant
 
 pytestmark = pytest.mark.slow
 
@@ -24,6 +24,9 @@ forbid (principal, action == Action::"Create", resource == Topic::"reserved");
 @id("frozen")
 forbid (principal, action == Action::"Write", resource is Topic in Tenant::"acme")
 when { resource.name == "frozen" };
+@id("half-impossible")
+forbid (principal, action == Action::"Create", resource is Topic)
+when { resource.name == "half" || resource has owner };
 """
 
 
@@ -122,6 +125,18 @@ def test_operator_forbid_policies_apply_in_the_tenants_that_they_name(broker):
         assert alice.produced(alice.create_topic("frozen"), b"one") == 0
         assert alice.delete_topic("frozen") == E.TOPIC_AUTHORIZATION_FAILED
         assert alice.try_create_topic("reserved").error_code == E.TOPIC_AUTHORIZATION_FAILED
+
+
+def test_operator_policy_with_an_impossible_test_stays_in_force_and_is_a_finding(broker):
+    def subjects(api):
+        found = api.get("/v1/findings")["findings"]
+        return [each["subject"].split(" (")[0] for each in found if each["code"] == "RULE_MATCHES_NOTHING"]
+
+    with Client(broker.zeta.connection()) as alice:
+        assert alice.try_create_topic("half").error_code == E.TOPIC_AUTHORIZATION_FAILED
+        assert alice.try_create_topic("whole").error_code == 0
+    assert subjects(api_of(broker)) == ["policy half-impossible"]
+    assert subjects(broker.zeta.api()) == []
 
 
 def test_operator_policy_for_tenants_can_forbid_but_not_permit(tmp_path):

@@ -78,3 +78,26 @@ def test_policy_check_validates_against_a_custom_schema(
 def test_policy_schema_command_prints_the_cedar_schema(capsys: pytest.CaptureFixture[str]) -> None:
     assert run(["policy", "schema"]) == Exit.OK
     assert capsys.readouterr().out == schema_text()
+
+
+def test_policy_check_names_the_policies_in_subfolders(
+    tmp_path: Path, capsys: pytest.CaptureFixture[str]
+) -> None:
+    for folder in ("", "..2027_01_01", "teams/eu", "teams/.git"):
+        (tmp_path / folder).mkdir(parents=True, exist_ok=True)
+        (tmp_path / folder / "a.cedar").write_text("// none\n")
+    (tmp_path / "linked").symlink_to("..2027_01_01")
+    ignored = [("warning", str(tmp_path / folder / "a.cedar")) for folder in ("linked", "teams/eu")]
+    code, found = check(tmp_path, capsys)
+    assert (code, [(row["level"], row["file"]) for row in found]) == (Exit.OK, ignored)
+    (tmp_path / "a.cedar").unlink()
+    code, found = check(tmp_path, capsys)
+    assert (code, [(row["level"], row["file"]) for row in found[1:]]) == (Exit.FAILED, ignored)
+
+
+def test_policy_check_fails_for_a_forbid_that_never_applies(
+    tmp_path: Path, capsys: pytest.CaptureFixture[str]
+) -> None:
+    (tmp_path / "a.cedar").write_text('@id("x") forbid(principal, action, resource in Role::"admin");')
+    code, [row] = check(tmp_path, capsys)
+    assert (code, row["level"], row["id"], row["line"]) == (Exit.FAILED, "error", "x", 1)

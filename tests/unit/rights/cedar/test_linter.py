@@ -12,7 +12,7 @@ from tests.unit.rights.cedar.policy_world import book
 
 
 def findings(directory: Path, text: str, **known: tuple[str, ...]) -> list[PolicyFinding]:
-    return lint(book(directory, text).policies.values(), KnownNames(**known))
+    return lint(book(directory, text), KnownNames(**known))
 
 
 @pytest.mark.parametrize(
@@ -71,13 +71,11 @@ def test_policy_linter_warns_of_unknown_entity_ids_when_ids_are_known(tmp_path: 
     [
         ('principal == User::"{}"', "User:kim", "kim"),
         ('principal in [Group::"{}"]', "Ops", "ops"),
-        ('principal {} Group::"ops"', "==", "in"),
         ('principal.name == "{}"', "Kim", "kim"),
         ('["{}"].contains(principal.name)', "k*", "kim"),
         ('principal.name like "{}*"', "User:k", "k"),
         ('resource == Topic::"{}"', "topic:wages", "wages"),
         ('resource == User::"{}"', "User:Kim", "User:kim"),
-        ('resource == {}::"ops"', "Group", "ConsumerGroup"),
         ('resource has name && resource.name {} "wa*"', "==", "like"),
         ('resource is Topic && resource.name like "{}*"', "Wa", "wa"),
         ('context.mechanism == "{}"', "plain", "PLAIN"),

@@ -86,8 +86,15 @@ def test_custom_cedar_schema_is_loaded_and_checked_against_the_broker(tmp_path: 
         "{ principal: User, resource: Topic, context: { moon: Bool } };"
     )
     write(tmp_path, '@id("x") permit(principal, action, resource) when { context.moon };')
-    with pytest.raises(PoliciesRefused, match=r"context.moon is known to the schema but not to the broker"):
+    with pytest.raises(PoliciesRefused, match=r"no request has context.moon"):
         load_policies(tmp_path, load_schema(schema))
     schema.write_text("entity;")
     with pytest.raises(PoliciesRefused, match=r"own.cedarschema: "):
         load_schema(schema)
+
+
+def test_files_that_editors_and_macos_leave_beside_a_policy_are_skipped(tmp_path: Path) -> None:
+    (tmp_path / "a.cedar").write_text('@id("a") permit(principal, action, resource);')
+    (tmp_path / "._a.cedar").write_bytes(b"\x00\x05\x16\x07")
+    (tmp_path / ".#a.cedar").symlink_to("ann@host.1234")
+    assert list(load_policies(tmp_path, load_schema()).policies) == ["a"]

@@ -152,3 +152,20 @@ async def test_changed_cedar_schema_file_is_reloaded(tmp_path: Path) -> None:
     assert await policies.poll_once()
     assert told.failed == 1
     assert ids(policies) == ["one"]
+
+
+async def test_tenants_policy_with_an_impossible_test_stays_until_it_is_changed(tmp_path: Path) -> None:
+    old = '@id("old") forbid(principal, action, resource) when { resource in Role::"admin" || !context.tls };'
+    write(tmp_path, old)
+    told = Told()
+    with pytest.raises(PoliciesRefused):
+        store(tmp_path, told)
+    policies = PolicyStore(tmp_path, None, told, Standing(1), forbids_only=True)
+    write(tmp_path, '@id("new") forbid(principal == User::"u", action, resource);', "b.cedar")
+    assert await policies.poll_once()
+    assert (ids(policies), [each.id for each in policies.tolerated]) == (["new", "old"], ["old"])
+    write(tmp_path, old.replace("admin", "auditor"))
+    assert await policies.poll_once() and told.failed == 1
+    write(tmp_path, old.replace('in Role::"admin"', '== User::"ops"'))
+    assert await policies.poll_once()
+    assert (told.failed, policies.tolerated) == (1, [])

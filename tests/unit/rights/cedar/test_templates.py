@@ -25,8 +25,8 @@ TOPIC, GROUP, CLUSTER = ResourceType.TOPIC, ResourceType.GROUP, ResourceType.CLU
 
 
 def test_shipped_policy_templates_have_no_linter_findings() -> None:
-    found = load_policies(TEMPLATES, load_schema()).policies.values()
-    assert len(found) >= 10
+    found = load_policies(TEMPLATES, load_schema())
+    assert len(found.policies) >= 10
     assert not lint(found, KnownNames(roles=("admin", "producer", "consumer"), complete=["Role"]))
 
 
