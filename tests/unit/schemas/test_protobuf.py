@@ -134,6 +134,8 @@ def test_protobuf_references_may_be_descriptors_and_have_any_name():
         ("message B {} B a = 1;", "message B {} A a = 1;", "FIELD_NAMED_TYPE_CHANGED"),
         ("message B { message C {} }", "", "MESSAGE_REMOVED at #/A/B"),
         ("optional int32 a = 1;", "repeated int32 a = 1;", "FIELD_NUMERIC_LABEL_CHANGED"),
+        ("repeated int64 a = 1;", "int64 a = 1;", "FIELD_NUMERIC_LABEL_CHANGED"),
+        ("int64 a = 1; repeated string b = 2;", "repeated int64 a = 1; string b = 2;", ""),
         ("int32 a = 1;", "optional int32 a = 1;", ""),
         ("int32 a = 1;", "oneof o { int32 a = 1; int32 b = 2; }", ""),
         (
@@ -206,6 +208,21 @@ def test_protobuf_language_feature_imports_need_no_reference(head):
     printed = parse(source(formatted(schema, "serialized")), False)
     assert "java_features" in printed.text
     assert printed.identity == parse(schema, False).identity and "import option" not in printed.identity
+
+
+def test_printed_descriptor_keeps_what_it_exports_and_its_identity():
+    def money(export, local):
+        return source(
+            'edition = "2024"; option java_package = "export message Money {";'
+            f"message Money {{ {export} enum Currency {{ CURRENCY_NONE = 0; }} }} {local} message Rate {{}}"
+        )
+
+    printed = parse(source(formatted(money("export", "local"), "serialized")), False)
+    assert "export enum Currency" in printed.text and "local message Rate" in printed.text
+    order = 'edition = "2024"; import "money.proto"; message Order { Money.Currency currency = 1; }'
+    assert parse(source(order, ("money.proto", printed.text)), False)
+    # Stored schemas have the text without these words as their identity.
+    assert printed.identity == parse(source(formatted(money("", ""), "serialized")), False).text
 
 
 def test_protobuf_reference_overrides_the_compilers_built_in_file_of_that_name():
