@@ -184,6 +184,84 @@ def test_sdk_formats_support_subject_templates_contexts_and_key_schemas(login, t
     assert keys.load(keys.dump("k")) == "k"
 
 
+@pytest.mark.parametrize("template", ["{record}", "{topic}-value"])
+def test_sdk_producer_writes_with_no_id_that_only_another_context_has(login, theirs, template):
+    topic = f"staged{len(template)}"
+    schema, subject = record(topic, ID), template.format(topic=topic, record=f"shop.{topic}")
+    Admin(**login).register_schema(f":.test:{subject}", json.dumps(schema))
+    with pytest.raises(Refused, match="register=False"):
+        send(login, topic, Avro(schema, subject=template, register=False), {"id": 0})
+    send(login, topic, Avro(schema, subject=template), {"id": 1})
+    send(login, topic, Avro(schema, subject=template, register=False), {"id": 2})
+    assert theirs.get_latest_version(subject).subject == subject
+    Admin(**login).delete_schema(f":.test:{subject}", permanent=True)
+    assert read(login, topic, Avro(), 2) == [{"id": 1}, {"id": 2}]
+
+
+@pytest.mark.parametrize("target", ["aliased", ":.test:{topic}-value"])
+@pytest.mark.parametrize("may_register", [True, False])
+def test_sdk_producer_follows_an_alias(broker, login, target, may_register):
+    topic, admin = f"alias-{len(target)}-{may_register}", Admin(**login)
+    target = target.format(topic=topic)
+    schema_id = admin.register_schema(target, json.dumps(ORDER))
+    admin.registry.change_setting("config", f"{topic}-value", {"alias": target})
+    send(login, topic, Avro(ORDER, register=may_register), TEA)
+    assert broker.records(topic)[0].value[:5] == schema_id.to_bytes(5)
+    assert read(login, topic, Avro()) == [TEA]
+
+
+def test_sdk_writer_that_may_only_look_up_uses_its_own_subject(broker, login, topic):
+    admin = Admin(**login)
+    admin.register_schema(":.test:looked-up", json.dumps(ORDER))
+    password = admin.api.post("/v1/users", {"name": "looker"})["password"]
+    admin.create_role("looker", {f"topic:{topic}": ["produce"], "topic:looked-up": ["consume"]})
+    admin.api.post("/v1/roles/looker/members", {"members": ["user:looker"]})
+    admin.create_topic(topic)
+    looker = login | {"auth": ("looker", password)}
+    with pytest.raises(NotAllowed):
+        send(looker, topic, Avro(ORDER, subject="looked-up"), TEA)
+    schema_id = admin.register_schema("looked-up", json.dumps(ORDER))
+    send(looker, topic, Avro(ORDER, subject="looked-up"), TEA)
+    assert [each.value[:5] for each in broker.records(topic)] == [schema_id.to_bytes(5)]
+
+
+def created_in(package):
+    file = descriptor_pb2.FileDescriptorProto(name=f"{package}.proto", package=package, syntax="proto3")
+    file.message_type.add(name="Created").field.add(name="id", number=1, type="TYPE_INT64")
+    described = descriptor_pool.DescriptorPool().AddSerializedFile(file.SerializeToString())
+    return message_factory.GetMessageClass(described.message_types_by_name["Created"])
+
+
+@pytest.mark.parametrize(
+    ("subject", "place"), [("{topic}-{record}", "prefix"), ("{record}", "header"), ("of-{}", "prefix")]
+)
+def test_sdk_tells_protobuf_messages_of_one_short_name_apart(login, subject, place):
+    topic = f"namesakes{len(subject)}"
+    order, user = created_in(f"{topic}.orders"), created_in(f"{topic}.users")
+    for number, kind in enumerate((user, order)):
+        send(
+            login, topic, Protobuf(kind, subject=subject.replace("{}", str(number)), id_in=place), kind(id=7)
+        )
+    for options in ({}, {"subject": subject.replace("{}", "1")}):
+        with Consumer(topic, values=Protobuf(order, **options), **login) as consumer:
+            with pytest.raises(BadValue) as raised:
+                next(consumer)
+            assert raised.value.record.offset == 0
+            assert next(consumer).value == order(id=7)
+
+
+def test_sdk_reads_a_protobuf_message_that_has_moved_within_its_subject(login, topic):
+    old, new = created_in("sales"), created_in("billing")
+    send(login, topic, Protobuf(old), old(id=1))
+    assert read(login, topic, Protobuf(new)) == [new(id=1)]
+    # A consumer need not name the subject, if that has both packages.
+    Admin(**login).set_compatibility("NONE", "moving")
+    for kind in (old, new):
+        send(login, f"{topic}-2", Protobuf(kind, subject="moving"), kind(id=2))
+    for kind in (old, new):
+        assert read(login, f"{topic}-2", Protobuf(kind), 2) == [kind(id=2)] * 2
+
+
 async def test_sdk_producer_can_use_a_schema_that_an_administrator_registered(login, topic):
     async with rivven_client.Producer(values=Avro(ORDER, register=False), **login) as producer:
         with pytest.raises(Refused, match="register=False"):
