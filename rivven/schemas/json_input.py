@@ -5,12 +5,26 @@ from __future__ import annotations
 import json
 from typing import Any
 
-from rivven.schemas.schema import JSON, SCHEMA_BYTES_MAX, InvalidValue, SchemaSource, format_of
+from rivven.schemas.schema import (
+    AVRO,
+    JSON,
+    SCHEMA_BYTES_MAX,
+    Cell,
+    InvalidValue,
+    SchemaSource,
+    WrittenNumber,
+    format_of,
+)
 
 
-def payload_of(source: SchemaSource, text: str) -> bytes:
-    """Encode JSON text, keeping its numbers' digits. Raises ValueError, RecursionError, MissingExtra."""
-    value = json.loads(text, object_pairs_hook=_reject_duplicate_names, parse_float=_WrittenNumber)
+def payload_of(source: SchemaSource, text: str, *, is_row: bool = False) -> bytes:
+    """Encode JSON text, keeping its numbers' digits. Raises ValueError, RecursionError, MissingExtra.
+
+    `is_row` says that the text is an object with the cells of a CSV row.
+    """
+    value = json.loads(text, object_pairs_hook=_reject_duplicate_names, parse_float=WrittenNumber)
+    if is_row and source.type == AVRO:  # Protobuf's JSON takes numbers in quotes by itself.
+        value = {name: Cell(cell) for name, cell in value.items()}
     payload = format_of(source.type).encode(source, value)
     return text.encode() if source.type == JSON else payload
 
@@ -24,16 +38,6 @@ def sample_text(source: SchemaSource) -> str:
         raise InvalidValue("a sample value for the schema would be too large")
     payload_of(source, text)
     return text
-
-
-class _WrittenNumber(float):
-    """A float that keeps its source text, so that an Avro decimal gets all the digits."""
-
-    def __init__(self, text: str) -> None:
-        self._text = text
-
-    def __str__(self) -> str:
-        return self._text
 
 
 def _reject_duplicate_names(pairs: list[tuple[str, Any]]) -> dict[str, Any]:

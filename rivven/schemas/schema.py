@@ -46,6 +46,22 @@ class Parsed(NamedTuple):
     """The canonical form. Schemas with equal identity and references are the same schema."""
 
 
+class WrittenNumber(float):
+    """A float that keeps its source text, so that an Avro decimal gets all the digits."""
+
+    def __init__(self, text: str) -> None:
+        self._text = text
+
+    def __str__(self) -> str:
+        return self._text
+
+
+class Cell(str):
+    """The text of a CSV cell. Where its schema has no text, it may stand for a number, a boolean or null."""
+
+    __slots__ = ()
+
+
 class InvalidSchema(ValueError):
     """A text is no schema of its type. The message says where and why."""
 

@@ -45,6 +45,8 @@ def time_text(logical: str, number: int) -> str | int:
 
 def time_number(logical: str, text: str) -> int:
     """Parse ISO 8601 to a logical type's number. A time without a zone is UTC. Raises ValueError."""
+    if text.isdigit() and (logical.startswith("time-") or len(text) != len("20260131")):
+        raise ValueError  # Python would find a time in many a count of milliseconds.
     if logical == "date":
         return (date.fromisoformat(text) - _EPOCH.date()).days
     digits = _DIGITS[logical.rpartition("-")[2]]

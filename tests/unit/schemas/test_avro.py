@@ -12,6 +12,7 @@ import fastavro
 import pytest
 
 from rivven.schemas.avro import format as avro
+from rivven.schemas.json_input import payload_of
 from rivven.schemas.schema import NESTING_MAX, InvalidSchema, InvalidValue
 from tests.unit.schemas.avro_schemas import (
     LIST,
@@ -25,6 +26,8 @@ from tests.unit.schemas.avro_schemas import (
     record,
     source,
 )
+
+A_ONCE_B = field("a", "int", aliases=["b"])
 
 
 def text_of(schema, *references, normalize=False):
@@ -171,6 +174,11 @@ def test_invalid_avro_schema_is_refused_with_the_location_of_the_error(schema, r
         (record(field("a", "int", default=0)), record(field("b", "int")), None),
         (record(field("a", "int")), record(), "READER_FIELD_MISSING_DEFAULT_VALUE"),
         (record(field("a", "int", aliases=["b"])), record(field("b", "int")), None),
+        (record(field("a", "int", aliases=["a", "b"])), record(field("a", "int")), None),
+        (record(A_ONCE_B), record(field("b", "int"), field("a", "int")), "READER_FIELD_AMBIGUOUS"),
+        (record(A_ONCE_B, field("b", "int")), record(field("b", "int")), "READER_FIELD_AMBIGUOUS"),
+        (record(A_ONCE_B, A_ONCE_B | {"name": "c"}), record(field("b", "int")), "READER_FIELD_AMBIGUOUS"),
+        (record(A_ONCE_B, field("b", "int", default=0)), record(A_ONCE_B), None),
         (record(name="new.R"), record(name="old.R"), None),
         (record(name="S"), record(), "NAME_MISMATCH"),
         (["null", record(name="n.S", aliases=["R"])], record(name="n.R"), None),
@@ -179,6 +187,8 @@ def test_invalid_avro_schema_is_refused_with_the_location_of_the_error(schema, r
         (fixed(4), fixed(5), "FIXED_SIZE_MISMATCH"),
         (decimal(9, 2), decimal(9, 3), "DECIMAL_MISMATCH"),
         (decimal(8, 2), decimal(9, 2), "DECIMAL_MISMATCH"),
+        (decimal(12, 2), decimal(10, 2), None),
+        (decimal(12, 3), decimal(10, 2), "DECIMAL_MISMATCH"),
         (decimal(9, 0), logical("bytes", "decimal", precision=9), None),
         (record(field("value", "long"), field("next", ["null", "R"])), LIST, None),
         (LIST, record(field("value", "long"), field("next", ["null", "R"])), "TYPE_MISMATCH"),
@@ -232,6 +242,73 @@ def test_avro_encoding_fills_in_defaults_and_accepts_named_union_branches():
     )
     assert avro.decode(schema, avro.encode(schema, {"c": 0.1})) == {"a": "/w==", "b": None, "c": 0.1}
     assert avro.encode(schema, {"b": {"int": 1}, "c": 1}) == avro.encode(schema, {"b": 1, "c": 1})
+
+
+@pytest.mark.parametrize(
+    ("branches", "typed", "shown"),
+    [
+        (["float", "double", "long"], "1234567.89", {"double": 1234567.89}),
+        (["float", "double", "long"], "0.1", {"double": 0.1}),
+        (["float", "double", "long"], "0.5", {"float": 0.5}),
+        (["float", "double", "long"], "9007199254740993", {"long": 9007199254740993}),
+        (["float", "int"], "16777217.0", {"int": 16777217}),
+        (["float", "double"], "0.12345678901234567890", {"double": 0.12345678901234568}),
+        (["float", "double"], "1e300", {"double": 1e300}),
+        (["double", "float"], "1e300", {"double": 1e300}),
+        (["float", decimal(12, 2)], "1234567.89", "1234567.89"),
+        (["double", decimal(30, 2)], "12345678901234567890.1", "12345678901234567890.10"),
+        (["double", decimal(30, 2)], "0.1", 0.1),
+        (["float", "long"], '{"float": 16777217}', {"float": 16777216}),
+        (["float", "long"], "0.1", {"float": 0.1}),
+        (["null", "float"], "16777217", 16777216),
+    ],
+)
+def test_number_goes_to_a_branch_that_holds_it_unless_one_is_named(branches, typed, shown):
+    assert avro.decode(source(branches), payload_of(source(branches), typed)) == shown
+
+
+def test_number_that_is_a_default_has_the_first_branch():
+    schema = source(record(field("a", ["float", "double"], default=0.1)))
+    assert avro.decode(schema, payload_of(schema, "{}")) == {"a": {"float": 0.1}}
+
+
+@pytest.mark.parametrize(
+    ("kind", "cell", "shown"),
+    [
+        ("long", "-9007199254740993", -9007199254740993),
+        ("int", " 007", 7),
+        ("double", "1.5E3", 1500),
+        ("double", "NaN", "NaN"),
+        ("boolean", "TRUE", True),
+        (["null", "long"], "", None),
+        (["null", "string"], "", ""),
+        (["long", "string"], "007", "007"),
+        (["float", "double"], "0.1", {"double": 0.1}),
+        (decimal(30, 2), "12345678901234567890.10", "12345678901234567890.10"),
+        (logical("long", "timestamp-millis"), "1799091212345", "2027-01-04T19:33:32.345Z"),
+        (logical("long", "timestamp-millis"), "2027-01-04 19:33", "2027-01-04T19:33:00.000Z"),
+        (logical("int", "time-millis"), "1000", "00:00:01.000"),
+        (logical("int", "date"), "20270104", "2027-01-04"),
+        (logical("int", "date"), "1", "1970-01-02"),
+    ],
+)
+def test_cell_of_a_csv_row_has_the_type_of_its_field(kind, cell, shown):
+    schema = source(record(field("a", kind)))
+    assert avro.decode(schema, payload_of(schema, json.dumps({"a": cell}), is_row=True)) == {"a": shown}
+
+
+@pytest.mark.parametrize(
+    ("kind", "text", "is_row"),
+    [
+        *(("int", cell, True) for cell in ("", "1.5", "1,000", "1_000", "true", "2147483648")),
+        ("double", "1,5", True),
+        ("long", "7", False),
+        (logical("long", "timestamp-millis"), "1799091212345", False),
+    ],
+)
+def test_text_is_a_number_only_if_it_is_a_cell_that_spells_one(kind, text, is_row):
+    with pytest.raises(InvalidValue, match="the field a is not a valid"):
+        payload_of(source(record(field("a", kind))), json.dumps({"a": text}), is_row=is_row)
 
 
 def test_avro_value_of_the_plain_bytes_schema_has_no_length_prefix():
