@@ -19,7 +19,7 @@ from functools import partial
 from pathlib import Path
 
 from benches.harness import loads, measures, results
-from benches.harness.checkouts import OURS, ROOT, candidate_of, on_python
+from benches.harness.checkouts import OURS, ROOT, candidate_of
 from benches.harness.report import Report, machine, run_of
 from benches.scenarios import (
     aged,
@@ -72,8 +72,6 @@ BESIDE_A_COMMIT = (
     "stalls",
     "turns",
 )
-OTHER_PYTHON = "BENCH_PYTHON"
-"""This variable may name the interpreter of another environment, which becomes one more side."""
 
 
 def main() -> None:
@@ -172,11 +170,8 @@ def _run(name: str, report: Report, directory: Path, given: argparse.Namespace) 
     beside = candidate_of(given.beside, directory / "beside") if given.beside else None
     candidates = [OURS, beside] if beside else [OURS]
     if name in ("kafka", "cluster"):
-        python = on_python(os.environ[OTHER_PYTHON]) if os.environ.get(OTHER_PYTHON) else None
         length = given.seconds or kafka.SECONDS
-        turns = kafka.Turns(
-            report, directory, not given.alone, beside, python, length, given.rounds, given.profile
-        )
+        turns = kafka.Turns(report, directory, not given.alone, beside, length, given.rounds, given.profile)
         if rows := [load for load in given.loads if (load.nodes > 1) == (name == "cluster")]:
             turns.measure(rows)
     elif name == "cloud":

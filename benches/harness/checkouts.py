@@ -28,7 +28,6 @@ class Candidate:
     checkout: Path
     event_loop: str = ""
     tls_engine: str = ""
-    python: str = sys.executable
     entry: tuple[str, ...] = ("-m", "rivven")
 
     def program_in(self, directory: Path) -> Path:
@@ -36,7 +35,7 @@ class Candidate:
         choices = {"RIVVEN_EVENT_LOOP": self.event_loop, "RIVVEN_SERVER__TLS_ENGINE": self.tls_engine}
         variables = {name: value for name, value in choices.items() if value}
         variables["PYTHONDONTWRITEBYTECODE"] = ""
-        return write_program(directory / "program", self.checkout, self.python, self.entry, **variables)
+        return write_program(directory / "program", self.checkout, entry=self.entry, **variables)
 
     def compile(self) -> None:
         """Build this code's own C module. The one that a checkout has may be from other source."""
@@ -67,12 +66,6 @@ class Candidate:
 
 
 OURS = Candidate("Rivven", ROOT)
-
-
-def on_python(python: str) -> Candidate:
-    """This checkout on another interpreter, whose environment has the broker's packages."""
-    version = subprocess.check_output([python, "--version"], text=True).strip()
-    return Candidate(version, ROOT, python=python)
 
 
 def candidate_of(name: str, directory: Path) -> Candidate:

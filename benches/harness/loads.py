@@ -61,7 +61,6 @@ class Load:
     rounds: int = 5
     traffic: Traffic | None = None
     """That of a live load."""
-    on_other_python: bool = False
     stretch: int = 1
     """How many usual turns a measured turn of a live load lasts, on every side."""
     beside_device: bool = False
@@ -358,7 +357,7 @@ def _applications() -> Iterator[Load]:
 
     commits = load("commits-8", "commits, 8 consumers that wait", "commit", applications.commits)
     # Rivven syncs offsets, whatever the topic says.
-    yield replace(commits, sides=(KAFKA, SYNCED), on_other_python=True)
+    yield replace(commits, sides=(KAFKA, SYNCED))
     yield load("transactions-4", "transactions, 4 producers", "transaction", applications.transactions)
     web = load("web-20", "sends, 20 aiokafka producers that wait", "record", applications.web)
     yield replace(web, targets=[Target("cost", 0.75, SYNCED, BEFORE_PACING + SYNCS)])

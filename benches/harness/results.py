@@ -108,7 +108,6 @@ def document(report: Report, sustained: sustained_run.Run | None = None) -> str:
         "beside a Kafka that syncs": _with_runs(report, _beside_synced_kafka(found)),
         "with encryption at rest": _with_runs(report, _encrypted(found)),
         **{group: [text, _runs_of_group(report, group)] for group, text in report.groups().items()},
-        "other Pythons": _with_runs(report, _other_pythons(found)),
         "requests on the fast path": _with_runs(report, _fast_paths(found)),
         "what shared the cores": _with_runs(report, _cores(found)),
         "notes": ["\n".join(f"- {note}" for note in report.notes)] if report.notes else [],
@@ -339,21 +338,3 @@ def _fast_paths(found: Found) -> list[str]:
             table(["work", "of", *(f"{api}, %" for api in FAST_PATH_APIS)], rows),
         ]
     return [f"{said}."] if counted else []
-
-
-def _other_pythons(found: Found) -> list[str]:
-    rows = [
-        [
-            _title(load, figure),
-            _label(side),
-            _figure(load, each, side, figure),
-            _ratio_with_spread(each, SYNCED if side.endswith(SYNCS) else RIVVEN, side, figure),
-            _ratio_with_spread(each, side, KAFKA, figure) if KAFKA in each.samples else "",
-        ]
-        for load, each in found
-        for figure in load.figures
-        for side in each.samples
-        if side.startswith("Python ")
-    ]
-    head = ["work", "of", "figure", "Rivven's as a multiple of that", "ratio to Kafka without syncs"]
-    return [table(head, rows)] if rows else []

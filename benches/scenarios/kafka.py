@@ -50,7 +50,6 @@ class Turns:
     directory: Path
     with_kafka: bool = True
     beside: Candidate | None = None
-    other_python: Candidate | None = None
     seconds: float = SECONDS
     rounds: int | None = None
     with_profiles: bool = False
@@ -65,7 +64,7 @@ class Turns:
             self.report.machine["tls engine"] = brokers[RIVVEN].tls_engines[0]
             if any(ENCRYPTED in load.sides for load in loads):
                 brokers[ENCRYPTING] = stack.enter_context(rivven_side(OURS, self.directory, size, True))
-            for guest in filter(None, (self.beside, self.other_python if size == 1 else None)):
+            if guest := self.beside:
                 with self.attempt(guest.name):
                     brokers[guest.name] = stack.enter_context(rivven_side(guest, self.directory, size))
             if self.with_kafka:
@@ -96,9 +95,9 @@ class Turns:
         print(f"{name:30}took {time.monotonic() - began:.0f} s", flush=True)
 
     def _sides(self, load: Load, brokers: Mapping[str, Side]) -> dict[str, Side]:
-        guests = filter(None, (self.beside, self.other_python if load.on_other_python else None))
-        ours = load.our_sides
-        names = [*load.sides, *(side.replace(RIVVEN, guest.name) for guest in guests for side in ours)]
+        names = list(load.sides)
+        if self.beside:
+            names += [side.replace(RIVVEN, self.beside.name) for side in load.our_sides]
         return {name: brokers[key] for name in names if (key := name.removesuffix(SYNCS)) in brokers}
 
     def _compare(self, load: Load, brokers: Mapping[str, Side]) -> Comparison:

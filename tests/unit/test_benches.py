@@ -140,7 +140,6 @@ def whole_run() -> Report:
     report.machine |= {"kafka": "Kafka 4", "tls engine": "rustls"}
     for load in LOADS:
         times = {side: {KAFKA: 2, RIVVEN: 1, KAFKA_SYNCED: 16}.get(side, 4) for side in load.sides}
-        times |= {f"Python 3.13{SYNCS}": 0.5} if load.on_other_python else {}
         samples = {
             side: [Sample(wall=1, broker=time, work=1e4, rate=400 / time, p50=1e3 * time, p99=3e3 * time)] * 3
             for side, time in times.items()
@@ -168,7 +167,6 @@ def test_benchmark_summary_compares_with_kafka_without_fsync_and_highlights_wors
     assert "Kafka, synced" not in screen and "| idle memory | Rivven | 81.00 |" in page
     synced = page.partition("## Beside a Kafka that syncs")[2].partition("##")[0]
     assert "| produce, Java: throughput, MB/s | higher | 25.00 | 100 | 4.00 (" in synced
-    assert "µs/commit | Python 3.13, synced | 50.00 | 8.00 (8.00 to 8.00) | 0.25 (" in page
     assert "incomplete" not in page and not avoided(page)
 
 
