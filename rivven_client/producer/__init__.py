@@ -74,7 +74,7 @@ class _Producing:
         self._loop: asyncio.AbstractEventLoop | None = None
         self._thread: int | None = None
         """The loop's thread. While the loop runs, a caller on this thread is on it. A busy producer checks
-        only that, because `get_running_loop` costs a system call in Python 3.11."""
+        only that."""
         self._changing_loop = ProcessLock()
         self._timer: asyncio.TimerHandle | None = None
         self._idle = True

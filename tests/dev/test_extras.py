@@ -174,11 +174,11 @@ def test_install_hint_does_not_use_pip_when_the_environment_lacks_it(
 @pytest.mark.parametrize(
     ("system", "machine", "python", "has_wheel"),
     [
-        ("linux", "x86_64", "3.11", True),
+        ("linux", "x86_64", "3.15", True),
         ("linux", "aarch64", "3.14", True),
-        ("darwin", "arm64", "3.13", True),
-        ("linux", "s390x", "3.13", False),
-        ("freebsd14", "x86_64", "3.13", False),
+        ("darwin", "arm64", "3.14", True),
+        ("linux", "s390x", "3.14", False),
+        ("freebsd14", "x86_64", "3.14", False),
         ("linux", "x86_64", "3.99", False),
     ],
 )

@@ -10,6 +10,7 @@ import select
 import stat
 import sys
 import tempfile
+import warnings
 from pathlib import Path
 
 import click
@@ -55,7 +56,11 @@ def folder(monkeypatch):
 def as_service(work):
     """What `work` returns or is refused, in a child process."""
     reader, writer = os.pipe()
-    if (pid := os.fork()) == 0:
+    # pytest's workers have threads. The child needs none of their locks, and the wait below has a limit.
+    with warnings.catch_warnings():
+        warnings.filterwarnings("ignore", ".* is multi-threaded, use of fork", DeprecationWarning)
+        pid = os.fork()
+    if pid == 0:
         try:
             os.setgroups([])
             os.setgid(SERVICE)

@@ -3,6 +3,7 @@
 import asyncio
 import gc
 import itertools
+import sys
 import weakref
 from types import SimpleNamespace
 
@@ -13,6 +14,11 @@ from rivven.core.time_slices import Scheduler, current_time_slice
 from tests.unit.waiting import until
 
 PIECES = 5
+
+needs_generations = pytest.mark.skipif(
+    sys.version_info < (3, 14, 5),
+    reason="up to 3.14.4, Python's collector ignores the oldest generation's threshold",
+)
 
 
 async def work(turns: Scheduler, whose: str, done: list[str], pieces: int = PIECES) -> None:
@@ -81,6 +87,7 @@ async def test_scheduler_runs_a_generator_to_its_return_value_and_splits_a_seque
     assert [some async for some in turn.slices(range(5), 2)] == [[0, 1], [2, 3], [4]]
 
 
+@needs_generations
 async def test_full_garbage_collections_resume_after_two_schedulers_have_suspended_them(monkeypatch) -> None:
     monkeypatch.setattr("rivven.core.time_slices.QUIET_SECONDS", 0.001)
     before, usual = gc.get_threshold(), (700, 10, 10)
@@ -95,6 +102,7 @@ async def test_full_garbage_collections_resume_after_two_schedulers_have_suspend
 
 
 @pytest.mark.parametrize("work", ["one request after another", "one endless task"])
+@needs_generations
 async def test_garbage_is_collected_although_long_work_never_rests(monkeypatch, work) -> None:
     class Cycle:
         def __init__(self):
