@@ -30,9 +30,8 @@ COPY LICENSE /
 
 FROM ${BASE} AS build
 # With a compiler the checks of produced records and the engine of rules are compiled; without one they run in Python.
-# Debian's own Python has its headers in a separate package. python-ldap has no wheels, and needs OpenLDAP's.
-RUN apt-get update && apt-get install -y --no-install-recommends gcc libc6-dev libldap-dev libsasl2-dev \
-    $(test -x /usr/bin/python3 && echo libpython3-dev)
+# python-ldap has no wheels, and needs OpenLDAP's.
+RUN apt-get update && apt-get install -y --no-install-recommends gcc libc6-dev libldap-dev libsasl2-dev
 WORKDIR /source
 COPY requirements/all.lock requirements/build.lock requirements/compiler.lock requirements/ldap.lock requirements/
 COPY pyproject.toml README.md LICENSE ./

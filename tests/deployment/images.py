@@ -14,14 +14,14 @@ from pathlib import Path
 import pytest
 
 from tests.architecture.source import ROOT
-from tests.deployment.programs import installed, required, run
+from tests.deployment.chroot import AUTHORITIES, PATH, get_python
+from tests.deployment.programs import required, run
 from tests.shipped.file_systems import off_overlay
 from tools.environment import Environment
 
 [SHIPPED_DEBIAN] = re.findall(r"(?m)^ARG BASE=\S+-slim-(\w+)$", (ROOT / "Containerfile").read_text())
 """The code name of the Debian release in the images that a release ships."""
 
-AUTHORITIES = "/etc/ssl/certs/ca-certificates.crt"
 ON_THE_BASE = ("--isolation=chroot", "--pull-never", "--build-arg=BASE=localhost/base")
 QUICK_AND_SMALL = (
     "--dpkgopt=force-unsafe-io",
@@ -53,19 +53,19 @@ def buildah_with_base(directory, release):
 def _make_base(buildah, release):
     base = buildah("from", "scratch").strip()
     root = buildah("mount", base).strip()
-    run(required("mmdebstrap"), "--variant=apt", "--include=python3-venv", *QUICK_AND_SMALL, release, root)
+    run(required("mmdebstrap"), "--variant=apt", "--include=ca-certificates", *QUICK_AND_SMALL, release, root)
     shutil.copy(AUTHORITIES, root + AUTHORITIES)  # Package mirrors are trusted as on this machine.
-    buildah("config", "--env", f"PIP_CERT={AUTHORITIES}", "--env", "PATH=/usr/sbin:/usr/bin", base)
+    get_python(Path(root))
+    Path(root, "usr/local/bin/python3").symlink_to("python3.14")  # As in Python's own image.
+    buildah("config", "--env", f"PIP_CERT={AUTHORITIES}", "--env", f"PATH={PATH}", base)
     buildah("commit", "--rm", base, "localhost/base")
 
 
 def prebuilt_wheels(directory):
     """The options of `buildah build` that take the engine and the broker from wheels, as a release does."""
     engine = Path(Environment(sys.prefix).engine_wheel(optimised=False)).parent
-    # The engine of rules serves only the Pythons that it is compiled for, and this base has Debian's.
-    variables = os.environ | {"RIVVEN_RULES_PYTHONS": str(installed("python") / "bin/python")}
     build = [sys.executable, "-m", "hatchling", "build", "-t", "wheel", "-d", directory / "dist"]
-    run(*build, cwd=ROOT, env=variables)
+    run(*build, cwd=ROOT)
     return [f"--build-context=engine={engine}", f"--build-context=broker={directory / 'dist'}"]
 
 

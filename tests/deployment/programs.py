@@ -24,7 +24,6 @@ SOURCES = {
     "shellcheck": ("shellcheck", None),
     "kustomize": ("kustomize=5.8.1", "sigs.k8s.io/kustomize/kustomize/v5@v5.6.0"),
     "minio": ("minio-server=2025.01.20.14.49.07", None),
-    "python": ("python=3.13", None),
     "python-3.12": ("python=3.12", None),
     "weed": ("seaweedfs=4.18", None),
     "postgresql": ("postgresql=18.6", None),

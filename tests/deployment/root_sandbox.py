@@ -141,9 +141,10 @@ while True:
 
 
 def install_lines(page="start/production.md", heading="Install"):
-    """The lines that install the package, without those that the sandbox replaces. They act on all hosts."""
+    """The lines that install the package, with this installation in place of pip's. They act on all hosts."""
     [(_, lines), *_] = blocks(ROOT / "docs" / page, heading)
-    return re.sub(r"^.*(-m venv|pip install).*\n", "", lines, flags=re.MULTILINE)
+    lines = re.sub(r"(?m)^\S+ -m venv (\$new)$", rf"mkdir -p \1/bin; ln -s {RIVVEN} \1/bin", lines)
+    return re.sub(r"(?m)^.*(-m venv|pip install).*\n", "", lines)
 
 
 def as_root(directory, script, *, trace=True):

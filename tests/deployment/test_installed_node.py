@@ -1,6 +1,7 @@
 """A user with `sudo` updates a node's unit and moves its keys, as the manual says."""
 
 import shutil
+import sys
 
 import pytest
 
@@ -36,6 +37,23 @@ def test_released_unit_reloads_and_after_its_update_does_not_name_the_backup(san
     assert "MemoryMax=3G" in loaded and "/mnt" not in loaded
     mounts = "sudo nsenter --mount --target $(sudo cat /run/main-pid)"
     sandbox.run(SERVER, f"{mounts} test -w /mnt/backup -a ! -w /etc\nsudo systemctl reload rivven")
+
+
+def test_failed_installation_leaves_the_old_broker_running_and_the_next_try_upgrades_it(sandbox):
+    sandbox.run(SERVER, f"{INSTALL}\n{PRODUCE}")
+    main_pid = sandbox.files(SERVER) / "run/main-pid"
+    old = main_pid.read_text()
+    [(_, script)] = blocks(ROOT / "docs/operate/upgrade.md", "Under systemd")
+    script = script.replace("/usr/local/bin/python3.14", sys.executable)
+    # The operator is in the wrong folder.
+    assert "not installable" in sandbox.run(SERVER, f"exec 2>&1\nif {script} then false; fi")
+    sandbox.run(SERVER, "rivven doctor")
+    assert main_pid.read_text() == old
+
+    upgrade = install_lines("operate/upgrade.md", "Under systemd")
+    sandbox.run(SERVER, f"sudo rm -r /opt/rivven-*\n{upgrade}\nsleep 1\n{upgrade}")
+    assert main_pid.read_text() != old
+    assert len(sandbox.run(SERVER, "ls /opt/rivven-*.previous/bin/rivven").split()) == 2
 
 
 def test_keys_move_to_a_volume_and_no_missing_volume_starts_an_empty_broker(sandbox):

@@ -70,10 +70,10 @@ def test_one_node_takes_six_commands_and_three_nodes_twelve():
 
 
 def test_every_code_block_of_the_production_page_is_run_by_a_test():
-    headings = ("Install", ONE_NODE, THREE_NODES, APPLICATION, CHECK, CONSOLE, *BACKUP)
+    headings = ("Get Python", "Install", ONE_NODE, THREE_NODES, APPLICATION, CHECK, CONSOLE, *BACKUP)
     fences = re.findall(r"^```\w+$", PAGE.read_text(), re.MULTILINE)
     assert len(fences) == sum(len(blocks(PAGE, heading)) for heading in headings)
-    assert fences.count("```console") == len(fences) - 1
+    assert fences.count("```console") == len(fences) - 2
 
 
 @pytest.mark.slow

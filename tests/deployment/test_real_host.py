@@ -55,6 +55,7 @@ def test_released_node_is_upgraded_grows_to_three_and_rotates_its_secret(tmp_pat
             backup.back_up,
             first_day.keep_copies_elsewhere,
             upgrade.fail_to_reload_the_release,
+            upgrade.fail_to_install,
             upgrade.upgrade_the_package_only,
             upgrade.update_the_unit,
             power.shut_down_and_boot,

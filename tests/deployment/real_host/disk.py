@@ -13,6 +13,7 @@ from pathlib import Path
 import pytest
 
 from tests.architecture.source import ROOT
+from tests.deployment.chroot import PATH, get_python
 from tests.deployment.programs import installed, run
 from tests.deployment.virtual_machine import install_system, require_emulator, run_in_chroot
 from tests.dev.runbook import blocks
@@ -24,7 +25,7 @@ SOURCE = "/usr/src/rivven"
 """The project's folder, in this version."""
 
 _PACKAGES = """
-    libpam-systemd python3-venv openssh-server openssh-client sudo nfs-kernel-server kcat curl procps
+    libpam-systemd ca-certificates openssh-server openssh-client sudo nfs-kernel-server kcat curl procps
     e2fsprogs kmod netbase systemd-container
 """
 _LOCKS = [ROOT / "requirements/all.lock", ROOT / "requirements/build.lock"]
@@ -83,7 +84,7 @@ def write_server(root, release, commit=None, programs=()):
     for program in programs:
         shutil.copy(program, root / "usr/local/bin")
     shutil.copy(Environment(sys.prefix).engine_wheel(optimised=True), root / "wheels")
-    _copy_checkout(root / Path(SOURCE).relative_to("/"))
+    copy_checkout(root / Path(SOURCE).relative_to("/"))
     _run(root, _PREPARE)
 
     [(_, install)] = blocks(ROOT / "docs/start/production.md", "Install")
@@ -95,7 +96,7 @@ def write_server(root, release, commit=None, programs=()):
         pytest.skip(f"this checkout lacks the history with commit {commit}")
 
 
-def _copy_checkout(target):
+def copy_checkout(target):
     names = run("git", "ls-files", "--cached", "--others", "--exclude-standard", ":!tests", cwd=ROOT)
     target.mkdir()
     run("cp", "-a", "--parents", "--target-directory", target, *names.splitlines(), cwd=ROOT)
@@ -106,15 +107,15 @@ def _cached_system(release):
 
     def install(root):
         install_system(root, release, _PACKAGES.split())
-        [python] = root.glob("usr/bin/python3.*")
+        get_python(root)
         download = [sys.executable, "-m", "pip", "download", "--require-hashes", "--no-deps"]
-        download += ["--only-binary=:all:", f"--python-version={python.name.removeprefix('python')}"]
+        download += ["--only-binary=:all:", "--python-version=3.14"]
         for lock in _LOCKS:
             run(*download, "--dest", root / "wheels", "-r", lock)
         shutil.copy(_LOCKS[0], root / "wheels")
         script = r"""
             printf '[global]\nno-index = true\nfind-links = /wheels\n' > /etc/pip.conf
-            python3 -m venv /opt/rivven
+            python3.14 -m venv /opt/rivven
             /opt/rivven/bin/pip install --no-deps -r /wheels/all.lock
         """
         _run(root, script)
@@ -124,4 +125,4 @@ def _cached_system(release):
 
 
 def _run(root, script):
-    run_in_chroot(root, script, env={"PATH": "/usr/sbin:/usr/bin"}, umask=0o022)
+    run_in_chroot(root, script, env={"PATH": PATH}, umask=0o022)

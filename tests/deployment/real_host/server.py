@@ -41,7 +41,7 @@ class Shell:
     def run(self, script):
         user = "setpriv --reuid ops --regid ops --init-groups"
         variables = f"HOME={self._home} USER=ops TERM=dumb LANG=C.UTF-8 PATH=/usr/local/bin:/usr/bin"
-        terminal = f"python3 -IS /usr/local/lib/terminal.py {PASSWORD} {shlex.quote(script)}"
+        terminal = f"python3.14 -IS /usr/local/lib/terminal.py {PASSWORD} {shlex.quote(script)}"
         return self._machine.run(f"umask 022; {user} env -i -C {self._home} {variables} {terminal}")
 
     def types(self, *transcripts):

@@ -8,6 +8,7 @@ from tests.deployment.real_host.backup import mount_export
 from tests.deployment.real_host.disk import SOURCE
 from tests.deployment.real_host.server import section
 
+PAGE = ROOT / "docs/operate/upgrade.md"
 UNIT = "/etc/systemd/system/rivven.service"
 
 
@@ -22,6 +23,13 @@ def fail_to_reload_the_release(server):
     assert server.show("ReadWritePaths") == "-/mnt/backup"
 
 
+def fail_to_install(server):
+    """There is no project in the operator's home."""
+    running = server.show("MainPID")
+    server.operator.run(f"if {section(PAGE, 'Under systemd')} then false; fi")
+    assert server.show("MainPID") == running
+
+
 def upgrade_the_package_only(server):
     server.operator.run(f"cd {SOURCE}\n{_lines_without('--update-unit')}\nsudo systemctl reload rivven")
     assert server.show("ProtectSystem") == "strict"
@@ -29,7 +37,7 @@ def upgrade_the_package_only(server):
 
 def update_the_unit(server):
     server.machine.write(f"{UNIT}.d/override.conf", "[Service]\nLimitNOFILE=50000\n")
-    server.operator.run(_lines_without("pip install"))
+    server.operator.run("sudo /opt/rivven/bin/rivven setup --update-unit\nsudo systemctl restart rivven")
     assert server.as_root(f"cat {UNIT}") == (ROOT / "deploy/rivven.service").read_text()
     assert server.show("ReadWritePaths") == ""
     server.as_root(f"grep 'open files *50000' /proc/{server.show('MainPID')}/limits")
@@ -37,6 +45,6 @@ def update_the_unit(server):
 
 
 def _lines_without(words):
-    script = section(ROOT / "docs/operate/upgrade.md", "Under systemd")
+    script = section(PAGE, "Under systemd")
     script = script.replace("'.[all]'", "'.[all]' /wheels/rivven_raft-*")
     return "\n".join(line for line in script.splitlines() if words not in line)
