@@ -31,6 +31,7 @@ class HealthCheck:
     on_request: bool
     each_node: bool
     deepens: bool = False
+    tenant_wide: bool = False
 
 
 def health_check(
@@ -40,12 +41,14 @@ def health_check(
     on_request: bool = False,
     each_node: bool = False,
     deepens: bool = False,
+    tenant_wide: bool = False,
 ) -> Callable[[Find], HealthCheck]:
     """Declares a check that yields findings of these codes.
 
     - `right`: what its reader needs on the cluster. For other readers the check does not run.
     - `tenants`: whether it also runs for a tenant's users, and then with their rights in their namespace or
-      in their tenant.
+      in their tenant. For a request that names only a tenant, the former runs in each of its namespaces.
+    - `tenant_wide`: it finds the same in every namespace of a tenant, so it runs in only one.
     - `on_request`: it is costly, and runs only for a thorough request. Other checks also run regularly.
     - `each_node`: it runs on every node, and looks only at that node. Other checks run on one node.
     - `deepens`: it is regular, but does more for a thorough request, and then has that request's time. It
@@ -54,6 +57,6 @@ def health_check(
 
     def declare(find: Find) -> HealthCheck:
         name = f"{find.__module__}.{find.__name__}"
-        return HealthCheck(name, find, codes, right, tenants, on_request, each_node, deepens)
+        return HealthCheck(name, find, codes, right, tenants, on_request, each_node, deepens, tenant_wide)
 
     return declare

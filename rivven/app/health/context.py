@@ -2,17 +2,22 @@
 
 from __future__ import annotations
 
-from dataclasses import dataclass
+import asyncio
+from collections.abc import AsyncIterator
+from dataclasses import dataclass, replace
 from typing import TypeVar
+
+from msgspec import structs
 
 from rivven.api.health_question import Reader
 from rivven.api.permissions import Reach
 from rivven.app.services import Services
+from rivven.cluster.metadata.topics import Topics
 from rivven.core.health_check import HealthCheck
 from rivven.http.admin.routes import AdminRequest
 from rivven.http.admin.services import AdminServices
 from rivven.identity.authenticator import Authenticated, Credential
-from rivven.protocol.namespaces import ROOT_TRANSLATION
+from rivven.protocol.namespaces import ROOT_TRANSLATION, tenant_of
 from rivven.rights.authorizer import Subject
 from rivven.rights.authorizer_chain import AuthorizerChain
 from rivven.rights.request_access import Access
@@ -77,6 +82,37 @@ def context_for(
         return None
     context = CheckContext(parts, call, ends_at, is_regular=reader is None, is_thorough=is_thorough)
     return context if context.reader_may(check.right) else None
+
+
+async def contexts_in_other_namespaces(
+    parts: NodeParts, check: HealthCheck, reader: Reader | None, ends_at: float, *, is_thorough: bool
+) -> AsyncIterator[CheckContext]:
+    """For a reader who asks about a whole tenant, yields a context in each further namespace where it has
+    the check's right.
+    """
+    if reader is None or not reader.whole_tenant or check.tenants != "namespace" or check.tenant_wide:
+        return
+    subject = reader.subject
+    for name in _namespaces_in_use(parts.services, tenant_of(subject.principal.realm)):
+        if name == subject.principal.realm:
+            continue
+        await asyncio.sleep(0)  # Most checks never pause, and a tenant may have thousands of namespaces.
+        there = replace(subject, principal=replace(subject.principal, realm=name))
+        asked = structs.replace(reader, subject=there)
+        if (context := context_for(parts, check, asked, ends_at, is_thorough=is_thorough)) is not None:
+            yield context
+
+
+def _namespaces_in_use(s: Services, tenant: str) -> list[str]:
+    """The others have nothing to check, and their authorizers would be built in vain."""
+    realms, topics = s.metadata.image.realms, s.metadata.image.of(Topics)
+    return sorted(
+        each.name
+        for each in realms.namespaces_of(tenant)
+        if realms.images[each.name].has_changed
+        or topics.in_namespace(each.prefix)
+        or each.name in s.realms.built
+    )
 
 
 def speaks_for_operator(parts: NodeParts, reader: Reader | None) -> bool:

@@ -9,7 +9,7 @@ A node that has no controller counts them too, because nobody else may be left t
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Iterable, Sequence
+from collections.abc import Awaitable, Callable, Iterable, Sequence
 from functools import partial
 from itertools import chain
 
@@ -20,6 +20,7 @@ from rivven.app.health.context import (
     CheckContext,
     NodeParts,
     context_for,
+    contexts_in_other_namespaces,
     sees_everything,
     speaks_for_operator,
 )
@@ -96,21 +97,36 @@ class HealthRegistry:
         context = context_for(self._parts, check, reader, began + seconds, is_thorough=question.thorough)
         if context is None:
             return []
+        others = contexts_in_other_namespaces(
+            self._parts, check, reader, began + seconds, is_thorough=question.thorough
+        )
+        run = partial(run_check, check, context, others)
         if reader is not None and check.on_request:
-            result = await self._run_in_turn(check, context, reader)
+            result = await self._run_in_turn(check, context, reader, run)
         else:
-            result = await run_check(check, context)
+            result = await run()
         is_counted_here = check.each_node or check.on_request or self._counts_for_cluster()
         may_count = speaks_for_operator if check.on_request else sees_everything
         if is_counted_here and may_count(self._parts, reader):
             self.counts.keep(check.name, began, result.counts)
         return result.findings()
 
-    async def _run_in_turn(self, check: HealthCheck, context: CheckContext, reader: Reader) -> CheckResult:
+    async def _run_in_turn(
+        self,
+        check: HealthCheck,
+        context: CheckContext,
+        reader: Reader,
+        run: Callable[[], Awaitable[CheckResult]],
+    ) -> CheckResult:
         subject = reader.subject
         tenant = tenant_of(subject.principal.realm)
-        same_rights = (subject.principal, subject.session_key, reader.login, reader.credential_kind)
-        run = partial(run_check, check, context)
+        same_rights = (
+            subject.principal,
+            subject.session_key,
+            reader.login,
+            reader.credential_kind,
+            reader.whole_tenant,
+        )
         result = await self._turns[check.name].take(tenant, same_rights, context.seconds_left(), run)
         if result is None:
             result = CheckResult(check, self._services.config.node.id)

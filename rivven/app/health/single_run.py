@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
+from collections.abc import AsyncIterator
 from dataclasses import replace
 
 from rivven.app.health.context import CheckContext
@@ -68,14 +69,21 @@ class CheckResult:
         )
 
 
-async def run_check(check: HealthCheck, context: CheckContext) -> CheckResult:
-    """Runs a check until its time is over. What it has found before a failure is kept."""
+async def run_check(
+    check: HealthCheck, context: CheckContext, others: AsyncIterator[CheckContext]
+) -> CheckResult:
+    """Runs a check until its time is over, and then in the `others` of a tenant's namespaces. What it has
+    found before a failure is kept.
+    """
     result = CheckResult(check, context.services.config.node.id)
     # An error's text goes only to the log, because it may name what the reader must not see.
     try:
         async with asyncio.timeout(context.seconds_left()):
             async for finding in check.find(context):
                 result.add(finding)
+            async for other in others:
+                async for finding in check.find(other):
+                    result.add(replace(finding, subject=f"{finding.subject} in {other.call.chosen}"))
     except TimeoutError:
         _log.warning("the health check %s did not end in time", check.name)
         result.fail("the check timed out")

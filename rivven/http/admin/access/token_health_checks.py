@@ -28,7 +28,7 @@ TOKEN_ESCAPES_DENIALS: Final = FindingCode(
 )
 
 
-@health_check(TOKEN_ESCAPES_DENIALS, tenants="namespace")
+@health_check(TOKEN_ESCAPES_DENIALS, tenants="namespace", tenant_wide=True)
 async def unknown_groups(context: AdminCheckContext) -> AsyncIterator[Finding]:
     realm = context.call.realm
     own = realm.tenant if realm else context.admin
@@ -43,7 +43,7 @@ async def unknown_groups(context: AdminCheckContext) -> AsyncIterator[Finding]:
         yield TOKEN_ESCAPES_DENIALS.finding(text, subject=f"token {token.label} ({token.token_id})")
 
 
-@health_check(RULE_MATCHES_NOTHING, tenants="namespace", on_request=True)
+@health_check(RULE_MATCHES_NOTHING, tenants="namespace", tenant_wide=True, on_request=True)
 async def scopes(context: AdminCheckContext) -> AsyncIterator[Finding]:
     tokens = await _active_tokens(context, lambda token: bool(token.scope))
     if not tokens:
