@@ -21,6 +21,7 @@ from rivven.features.bridges.serving.schemas import SCHEMAS_KEY, SUBJECT_KEY
 from tests.conformance import wire
 from tests.conformance.client import Client
 from tests.features.bridges.sites import PATIENT, SECONDS, Site, told_to_bridge
+from tests.features.bridges.target_rules import put_rules
 from tests.shipped.broker import ShippedBroker
 from tests.shipped.cluster import ShippedCluster
 from tests.shipped.earlier import NINTH_RELEASE, RELEASED, program_of
@@ -182,6 +183,33 @@ def test_bridge_names_an_id_that_the_source_keeps_back_and_the_target_has_given_
     there.bridge("clash", here, ["letters"], into="clash/prod")
     status = there.until_status("clash", lambda status: "schemas here (1)" in str(status["losses"]))
     assert ("schema", "letters") in [(each["kind"], each["name"]) for each in status["losses"]]
+
+
+def test_bridge_takes_over_a_deleted_id_once_no_other_topic_may_hold_it(source, target):
+    def waits_for(text):
+        there.until_status("both", lambda status: status["topic_problems"].get("bills", "").endswith(text))
+
+    here, there = namespace_at(source, "both"), namespace_at(target, "both")
+    here.create("bills")
+    write(here, "bills", record("sum"), {"sum": "7"})
+    write(here, "bills", record("sum", name="shop.Paid"), {"sum": "8"}, **BY_RECORD)
+    for topic in ("local", "dlq.local", "cards", "unrelated"):
+        there.create(topic)
+    put_rules(
+        there, {"name": "cards", "topics": ["cards"], "type": "MaskField", "config": {"fields": ["card"]}}
+    )
+    with RegistryHttp(target, there.account) as ours:
+        assert [ours.register("local-value", '"int"'), ours.register("shop.Own", '"long"')] == [1, 2]
+        there.bridge("both", here, ["bills"], into="both/prod")
+        waits_for("permanently")
+        for subject in ("local-value", "shop.Own"):
+            assert ours.ask("DELETE", f"/subjects/{subject}") == [1]
+            assert ours.ask("DELETE", f"/subjects/{subject}", permanent="true") == [1]
+    waits_for(": cards, dlq.local, local")
+    there.admin_call("delete_topics", ["local", "dlq.local", "cards"])
+    there.caught_up("both")
+    there.until_status("both", lambda status: "schema" not in {each["kind"] for each in status["losses"]})
+    assert decoded(there, "bills", 2) == [{"sum": "7"}, {"sum": "8"}]
 
 
 def test_import_confirms_the_ids_that_it_copies_or_finds_equal(source, target, tmp_path):

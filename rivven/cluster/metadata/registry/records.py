@@ -70,7 +70,9 @@ class VersionRemoved(Struct, frozen=True):
 
 
 class SchemaRetired(Struct, frozen=True, omit_defaults=True):
-    """Event: a schema's last version was permanently deleted. Only the same schema may reuse its id."""
+    """Event: a schema's last version was permanently deleted. Only the schema with this digest may
+    reuse its id. A bridge that takes the id over repeats the event with another digest.
+    """
 
     context: str
     id: int
@@ -128,6 +130,8 @@ class CopySchemas(RegistryCommand[None], frozen=True):
     """If given, the schemas of `versions`, `ids` and `equal_ids` are confirmed to be this source's."""
     equal_ids: tuple[tuple[str, int], ...] = ()
     """The (context, id) of schemas that the sender has compared with the source's."""
+    taken_over: tuple[tuple[str, int, str], ...] = ()
+    """The (context, id, digest) of permanently deleted ids that now belong to the source's schemas."""
 
 
 class DeleteVersions(RegistryCommand[list[int]], frozen=True):
