@@ -126,6 +126,7 @@ class BridgeStatusInfo(TypedDict):
     problem: str
     waiting: str
     partitions: list[MirrorPartitionInfo]
+    copy_ends: NotRequired[list[CopyEndInfo]]
     topic_problems: dict[str, str]
     group_problems: dict[str, str]
     copied_groups: int
@@ -312,6 +313,12 @@ class ConsentSecret(TypedDict):
     token: str
     kafka_password: str
     unheard_nodes: NotRequired[list[int]]
+
+
+class CopyEndInfo(TypedDict):
+    topic: str
+    partition: int
+    offset: int | None
 
 
 class CreatedRevocation(TypedDict):

@@ -122,7 +122,10 @@ def list_bridges(session: CliSession, output: str) -> None:
 @output_option
 @pass_session
 def describe(session: CliSession, name: str, output: str) -> None:
-    """Show the lag of each partition of the bridge NAME, and what a fail-over now would lose."""
+    """Show the lag of each partition of the bridge NAME, and what a fail-over now would lose.
+
+    After the promotion, show where each copy ended.
+    """
     found = rest.get_bridge(session.admin, name)
     if output != "table":
         show_one(output, found)
@@ -142,6 +145,12 @@ def describe(session: CliSession, name: str, output: str) -> None:
     if found["partitions"]:
         click.echo()
         show_rows(output, found["partitions"], _PARTITION_COLUMNS)
+    if ends := found.get("copy_ends"):
+        click.echo()
+        rows = [
+            {**each, "copy_end": "unknown" if each["offset"] is None else each["offset"]} for each in ends
+        ]
+        show_rows(output, rows, ("topic", "partition", "copy_end"))
     if gaps := [row | {"gap": gap} for row in found["partitions"] for gap in row.get("gaps", ())]:
         click.echo()
         show_rows(output, gaps, ("topic", "partition", "gap"))

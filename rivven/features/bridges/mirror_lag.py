@@ -6,11 +6,12 @@ A lag of 0 is a promise that everything was copied. So it is unknown wherever co
 from __future__ import annotations
 
 from collections.abc import Collection, Iterator, Mapping
+from typing import Final
 
 from msgspec import Struct
 
 from rivven.cluster.metadata.image import MetadataImage
-from rivven.cluster.metadata.mirrors.bridges import WHOLE_TOPIC, Bridge, Mirror
+from rivven.cluster.metadata.mirrors.bridges import WHOLE_TOPIC, Bridge, CopyEnds, Mirror, gap_kind
 from rivven.features.bridges.data_rule_check import RULE_WAIT
 from rivven.features.bridges.losses import UNCOPIED_TOPICS, Cause, Loss
 from rivven.features.bridges.mirror_plan import mirrored_topics
@@ -20,6 +21,13 @@ from rivven.types import PartitionByName
 
 Reports = Mapping[PartitionByName, tuple[int, MirrorReport]]
 """By mirror partition: its leader, and that node's report."""
+
+COPY_ENDS_TOPICS_MAX: Final = 20_000
+"""The most topics whose names fit, with their ends, into the metadata change that finishes a promotion.
+
+Limit (Settings of bridges): topics of a bridge that tells where its copies ended. Refusal: the promotion goes
+on, and stores no ends.
+"""
 
 
 class MirrorStatus(Struct, frozen=True):
@@ -78,6 +86,36 @@ def total_lag(
     if None in lags or any(each.cause in UNCOPIED_TOPICS for each in losses):
         return None
     return sum(filter(None, lags))
+
+
+def find_copy_ends(bridge: Bridge, image: MetadataImage, reports: Reports) -> CopyEnds | None:
+    """Returns where each copy ended. `reports` are those of the closed mirrors."""
+    topics = mirrored_topics(bridge, image)
+    if len(topics) > COPY_ENDS_TOPICS_MAX:
+        return None
+    return {
+        name: tuple(
+            _copy_end(image.mirrors[topic.topic_id], reports[name, index][1])
+            if (name, index) in reports
+            else None
+            for index in range(topic.partitions)
+        )
+        for name, topic in topics.items()
+    }
+
+
+def _copy_end(mirror: Mirror, report: MirrorReport) -> int | None:
+    """Returns the source's first offset whose record may be missing here, or None if any may be."""
+    causes = {gap.cause for gap in mirror.gaps.get(report.index, ())}
+    if stop := mirror.stop_of(report.index):
+        causes.add(gap_kind(stop))
+    # A source that was truncated, or has made the topic anew, has other records at the copied offsets.
+    if "truncated" in causes or WHOLE_TOPIC in mirror.stopped:
+        return None
+    if not report.aborted:
+        return report.end
+    # The source may commit what was aborted here, and has records where the mirror has its abort markers.
+    return report.aborted_from if report.aborted_from >= 0 else None
 
 
 def lag_after_promotion(losses: Collection[Loss]) -> int | None:

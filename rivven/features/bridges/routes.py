@@ -145,11 +145,22 @@ class MirrorPartitionInfo(BaseModel):
     gaps: list[str] = Field(description="What it lacks, as the operator has accepted.")
 
 
+class CopyEndInfo(BaseModel):
+    topic: str
+    partition: int
+    offset: int | None = Field(
+        description="The source's first offset whose record may be missing here; null if any may be."
+    )
+
+
 class BridgeStatusInfo(LossListInfo, BridgeInfo):
     lag: int | None = Field(description="Offsets that are still to be copied; null if that is unknown.")
     problem: str = Field(description="What is wrong with the source as a whole.")
     waiting: str = Field(description="What a promotion waits for.")
     partitions: list[MirrorPartitionInfo]
+    copy_ends: list[CopyEndInfo] = Field(
+        description="Where each copy ended. Empty before the promotion, and if that has stored none."
+    )
     topic_problems: dict[str, str] = Field(description="Topics that do not follow the source, and why.")
     group_problems: dict[str, str] = Field(description="Groups whose offsets are not copied, and why.")
     copied_groups: int = Field(description="How many groups have their offsets copied.")
@@ -205,8 +216,16 @@ class _BridgeHandlers:
     async def status(self, call: AdminRequest[object, StatusQuery]) -> BridgeStatusInfo:
         bridge = self._bridge_in_path(call)
         found, losses = await self._service().status(bridge, ask_source=call.query.ask_source)
+        ends = [
+            CopyEndInfo(topic=topic, partition=index, offset=offset)
+            for topic, offsets in sorted((bridge.copy_ends or {}).items())
+            for index, offset in enumerate(offsets)
+        ]
         return BridgeStatusInfo(
-            **self._bridge_info(bridge).model_dump(), **to_builtins(found), **to_builtins(losses)
+            **self._bridge_info(bridge).model_dump(),
+            **to_builtins(found),
+            **to_builtins(losses),
+            copy_ends=ends,
         )
 
     async def create(self, call: AdminRequest[BridgeRequest]) -> BridgeInfo:

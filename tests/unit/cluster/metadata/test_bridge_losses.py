@@ -9,6 +9,8 @@ from msgspec.structs import replace
 from rivven.clock import SystemClock
 from rivven.cluster.metadata.commands import AlterTopicConfigs, ConfigChange, CreateTopic
 from rivven.cluster.metadata.mirrors.bridges import (
+    DELETED,
+    TRUNCATED,
     WHOLE_TOPIC,
     Bridges,
     CreateBridge,
@@ -16,11 +18,13 @@ from rivven.cluster.metadata.mirrors.bridges import (
     MoveBridge,
     StopMirror,
 )
+from rivven.features.bridges import mirror_lag
 from rivven.features.bridges.expired_records import consumer_positions, list_expired
 from rivven.features.bridges.loss_assessment import LossAssessor, SourceView
 from rivven.features.bridges.loss_rules import list_group_losses, list_topic_losses
 from rivven.features.bridges.losses import Cause, Loss, format_note
 from rivven.features.bridges.mirror_lag import (
+    find_copy_ends,
     list_missing_records,
     measure_mirrors,
     mirrors_by_name,
@@ -155,7 +159,10 @@ async def test_source_that_goes_away_during_a_look_leaves_its_last_known_ends(ma
     bridge = replace(image.of(Bridges).by_name["west"], groups=())
     metadata = SimpleNamespace(image=image, topic_defaults=image.broker.topic_defaults({}))
     survey = SimpleNamespace(
-        topics={"orders": ORDERS}, all_topics={"orders"}, followed_topics=lambda _: {"orders"}
+        topics={"orders": ORDERS},
+        all_topics={"orders"},
+        followed_topics=lambda _: {"orders"},
+        key_tokens=None,
     )
     known = {}
     assessor = LossAssessor(metadata, SimpleNamespace(known=known), SystemClock())
@@ -196,6 +203,7 @@ async def test_source_that_does_not_tell_a_log_start_leaves_the_expired_records_
         topics={"orders": ORDERS},
         all_topics={"orders"},
         followed_topics=lambda _: {"orders"},
+        key_tokens=None,
         start_offsets=no_offsets,
         source=None,
     )
@@ -208,3 +216,40 @@ async def test_source_that_does_not_tell_a_log_start_leaves_the_expired_records_
     await assessor._compare_starts(bridge, view, {("orders", 0): (1, report)})
     losses = assessor.learn(bridge, view, BridgeFindings(known=known["west"])).losses
     assert earlier in losses and Cause.SOURCE_PARTLY_SILENT in {each.cause for each in losses}
+
+
+def copy_ends(machine, **reported):
+    """Returns where the copy ended of a mirror that has ten offsets."""
+    image = machine.image
+    report = MirrorReport(image.topics["orders"].topic_id, 0, 10, -1, 0, "", True, True, **reported)
+    return find_copy_ends(image.of(Bridges).by_name["west"], image, {("orders", 0): (1, report)})
+
+
+def test_copy_ends_where_the_first_transaction_began_that_the_promotion_has_aborted(machine, mirrored):
+    assert copy_ends(machine) == {"orders": (10,)}
+    assert copy_ends(machine, aborted=[7], aborted_from=4) == {"orders": (4,)}
+    assert copy_ends(machine, aborted=[7]) == {"orders": (None,)}
+
+
+@pytest.mark.parametrize(
+    ("event", "facts", "end"),
+    [
+        (StopMirror, (0, f"{DELETED} 10 to 14"), 10),
+        (MirrorGap, (0, "deleted", 3, 5), 10),
+        (StopMirror, (0, TRUNCATED), None),
+        (MirrorGap, (0, "truncated", 3, 5), None),
+        (StopMirror, (WHOLE_TOPIC, "the topic was made anew at the source"), None),
+    ],
+)
+def test_copy_has_no_end_if_the_source_has_other_records_at_its_offsets(machine, mirrored, event, facts, end):
+    run(machine, event(mirrored, *facts))
+    assert copy_ends(machine) == {"orders": (end,)}
+
+
+def test_promotion_stores_the_ends_of_a_limited_number_of_topics(machine, mirrored, monkeypatch):
+    ends = copy_ends(machine, aborted=[7])
+    monkeypatch.setattr(mirror_lag, "COPY_ENDS_TOPICS_MAX", 0)
+    assert copy_ends(machine) is None
+    run(machine, MoveBridge("west", ID, "closing", forced=True))
+    run(machine, MoveBridge("west", ID, "promoted", copy_ends=ends))
+    assert machine.image.of(Bridges).by_name["west"].copy_ends == {"orders": (None,)}
