@@ -52,7 +52,7 @@ class Process:
     def __init__(self, host, work):
         self.host, self.world, self.disk = host, host.world, host.disk
         self.dead = self.paused = self.ready = self.disk_hangs = False
-        self.tasks, self.held, self.cluster, self.failure = {}, [], None, None
+        self.tasks, self.held, self.cluster, self.failure, self.hint = {}, [], None, None, ""
         self.clock = AgreedClock(host.clock, clustered=True)
         self.stopping = asyncio.Event()
         self.context = contextvars.Context()
@@ -97,7 +97,7 @@ class Process:
 
     def fail(self, failure):
         if not self.dead and not self.failure:
-            self.failure = str(failure)
+            self.failure, self.hint = str(failure), getattr(failure, "hint", "")
             self.world.note(f"node {self.host.id} ends: {failure}")
             self.world.require(self.host.may_fail, f"sound node {self.host.id} ended: {failure}")
         self.stopping.set()

@@ -12,7 +12,7 @@ MEMBER = (3 << 32) + 7
 
 
 def roster_with(member=MEMBER, fingerprint="key"):
-    roster = NodeRoster("here:1", "own")
+    roster = NodeRoster("here:1", "own", lambda: 0.0)
     roster.committed = lambda: NodeList(3, 1, {2: Node(2, member, fingerprint, "there:1")})
     roster.state.seen[MEMBER] = Seen("earlier", 5)
     return roster
