@@ -37,7 +37,7 @@ import logging
 import os
 from collections.abc import Callable, Container, Iterable, Iterator, Sequence
 from functools import partial
-from typing import NamedTuple
+from typing import Literal, NamedTuple
 from uuid import UUID
 
 from rivven.clock import Clock
@@ -89,6 +89,7 @@ from rivven.log.partition_notes import PartitionNotes
 from rivven.log.recovery import recover
 from rivven.log.resume_saver import ResumeSaver
 from rivven.log.timestamp_lookup import ThreadBatchOpener
+from rivven.log.truncated_data import move_cut_files
 from rivven.types import PartitionById
 from rivven.workers.threads import Threads, run_on_worker
 
@@ -97,6 +98,11 @@ RECOVERIES_PER_JOB = 64
 """Partitions recovered per job. A job for each would cost more than recovering an idle partition."""
 PROGRESS_SECONDS = 5.0
 """The interval at which a start after a crash logs how many partitions it has recovered."""
+
+Kept = Literal["all if offline", "cut files", "nothing"]
+"""What `renew` keeps of the replica that it replaces. An offline one stays as `.damaged`, unless an earlier
+one is kept already.
+"""
 
 _log = logging.getLogger("rivven.log")
 
@@ -374,23 +380,28 @@ class LogDirectory:
         start: int,
         epochs: LeaderEpochs,
         prepare: Callable[[Files, str], None] | None = None,
+        *,
+        keep: Kept = "all if offline",
     ) -> PartitionLog:
         """Replace a replica by an empty log that begins at `start`. Raises KAFKA_STORAGE_ERROR.
 
-        An offline replica is kept as `.damaged`, unless an earlier one is kept already. `prepare` adds files
-        to the new directory before the log start offset is saved there.
+        `prepare` adds files to the new directory before the log start offset is saved there.
         """
         self._check_online()
         was_plain = old.plaintext_history
-        keep = not old.online and old.key not in self.damaged
+        if keep == "cut files" and old.key in self.damaged:
+            await self.delete_damaged(old.key)  # The cut files move by way of that name.
+        set_aside = keep == "cut files" or (
+            keep == "all if offline" and not old.online and old.key not in self.damaged
+        )
         # A replica that is kept must be whole, and a start would miss its directory if the write-ahead log
         # still had records for it. A queued write can end during the wait, and is then copied there too.
         while self._context.wal.holds(old.wal_lap):
             await self._context.wal.forget(old.wal_lap, hurry=True)
         await self._remove_partition(
-            *old.key, partition_removal.DAMAGED_SUFFIX if keep else partition_removal.DELETED_SUFFIX
+            *old.key, partition_removal.DAMAGED_SUFFIX if set_aside else partition_removal.DELETED_SUFFIX
         )
-        if keep:
+        if set_aside:
             self.damaged.add(old.key)
         log = await self.open_partition(*old.key, old.config)
 
@@ -399,12 +410,16 @@ class LogDirectory:
                 plain_history.remove_marker(files, path)
             if prepare is not None:
                 prepare(files, path)
+            if keep == "cut files":
+                move_cut_files(files, path + partition_removal.DAMAGED_SUFFIX, path)
             save_epochs(files, path, epochs)
             partition_notes.save(files, path, PartitionNotes(start))
 
         await log.save_file(begin, "begin anew")
         await self._recover([log])
         log.check_usable()
+        if keep == "cut files":
+            await self.delete_damaged(old.key)
         return log
 
     async def _remove_partition(self, topic_id: UUID, partition: int, suffix: str) -> None:

@@ -71,6 +71,14 @@ def remove_older(files: Files, directory: str, time_ms: int) -> int:
     return kept_bytes(files, directory, files.list(directory))
 
 
+def move_cut_files(files: Files, source: str, target: str) -> None:
+    """Durably moves the files of truncated bytes to another directory. Raises OSError."""
+    for name in cut_file_names(files.list(source)):
+        files.rename(f"{source}/{name}", f"{target}/{name}")
+    files.sync_directory(target)
+    files.sync_directory(source)
+
+
 def set_segment_aside(files: Files, directory: str, names: list[str], path: str, base: int) -> int:
     """Takes a whole segment out of the log by renaming it to `cut-*.bin`, and returns its size. Durable after
     a directory sync. Raises OSError.

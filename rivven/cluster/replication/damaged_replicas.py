@@ -128,14 +128,23 @@ class Damage:
             self._review(replica)
 
     async def _replace_log(self, replica: Replica) -> None:
+        assert replica.row is not None
+        # The disk that `cluster replace` has given up may have no room for two copies.
+        is_old = replica.log.key in self._replicas.old
+        is_spare = is_old and not follower_state.predates_unclean_election(replica.log, replica.row)
         replica.busy = True
         try:
-            await self._replicas.renew(replica, 0, LeaderEpochs())
+            await self._replicas.renew(
+                replica, 0, LeaderEpochs(), keep="nothing" if is_spare else "all if offline"
+            )
         finally:
             replica.busy = False
         self._reported.pop(replica, None)
         self._metrics.replica_renewals.value += 1
-        _log.warning("%s is copied anew; %s.damaged is kept until it is in sync", replica, replica.log.path)
+        if not is_spare:
+            _log.warning(
+                "%s is copied anew; %s.damaged is kept until it is in sync", replica, replica.log.path
+            )
 
     async def _retry_creation(self) -> None:
         """Retries replicas that the disk failed to create, and reports them so that they leave the ISR."""

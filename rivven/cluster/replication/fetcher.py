@@ -33,7 +33,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Collection, Iterator
 from dataclasses import dataclass
 from itertools import islice
 
@@ -48,6 +48,7 @@ from rivven.errors import ErrorCode, RivvenError
 from rivven.log.partition_log import PartitionLog
 from rivven.log.retention import delete_records_before
 from rivven.telemetry import Metrics
+from rivven.types import PartitionById
 
 CALL_SECONDS = 30.0
 RETRY_SECONDS = 0.1
@@ -57,6 +58,10 @@ COMPLAIN_AFTER_SECONDS = 10.0
 """How long fetches fail before a warning is logged. A dead leader is replaced sooner, and causes none."""
 POSITIONS_PER_FETCH = 512
 APPENDS_PER_SLICE = 32
+BEYOND_ANY_END = 1 << 62
+"""The end offset that a replica from an old disk reports. Any leader answers it with the point at which the
+logs diverge, and never counts it. So the replica is emptied only once a leader has proved to have a log.
+"""
 
 _log = logging.getLogger("rivven.replication")
 
@@ -83,6 +88,7 @@ class _FollowedReplica:
     """The fetch state of one follower replica in one leader epoch."""
 
     __slots__ = (
+        "_old",
         "end",
         "epoch",
         "got_damage",
@@ -94,8 +100,9 @@ class _FollowedReplica:
         "trimming",
     )
 
-    def __init__(self, replica: Replica, *, internal: bool) -> None:
+    def __init__(self, replica: Replica, old: Collection[PartitionById], *, internal: bool) -> None:
         self.replica = replica
+        self._old = old
         self.internal = internal
         """Whether the broker itself writes the topic, which may then use the disk's reserve."""
         self.epoch = self.newest_shared = replica.leader_epoch
@@ -109,6 +116,11 @@ class _FollowedReplica:
         """How many appends or truncations have failed in a row. It sets the backoff."""
         self.got_damage = self.paused = self.trimming = False
 
+    @property
+    def is_old(self) -> bool:
+        """Whether the replica is from an old disk (`old_replicas`). This role then ends when it is empty."""
+        return bool(self._old) and self.replica.log.key in self._old
+
     def position(self) -> Position:
         replica, log = self.replica, self.replica.log
         end, epoch = log.log_end_offset, log.leader_epoch
@@ -119,7 +131,7 @@ class _FollowedReplica:
         return Position(
             replica.key,
             self.epoch,
-            end,
+            BEYOND_ANY_END if self.is_old else end,
             epoch,
             replica.high_watermark,
             _saved_start(replica),
@@ -166,7 +178,8 @@ class Fetcher:
 
     def add(self, replica: Replica) -> None:
         internal = self._context.replicas.is_internal(replica.topic_name)
-        followed = self._followed[replica.key] = _FollowedReplica(replica, internal=internal)
+        followed = _FollowedReplica(replica, self._context.replicas.old, internal=internal)
+        self._followed[replica.key] = followed
         self._queue_end_offset(followed)
         if not self._running:
             self._running = True
@@ -309,7 +322,8 @@ class Fetcher:
             replica = followed.replica
             log = replica.log
             # A part for another offset cannot be used, so the leader is told the present position.
-            if part.offset != log.log_end_offset or log.offline_reason is not None or replica.deleted:
+            reported = BEYOND_ANY_END if followed.is_old else log.log_end_offset
+            if part.offset != reported or log.offline_reason is not None or replica.deleted:
                 self._queue_end_offset(followed)
             elif part.diverged is not None or part.restart is not None:
                 replica.busy = followed.paused = True
@@ -381,9 +395,8 @@ class Fetcher:
                 if part.diverged is not None:
                     await replica.log.wait_to_open()
                 if self._is_current(followed) and part.diverged is not None:
-                    await follower_truncation.truncate(
-                        context.replicas, replica, part.diverged, context.node_id, context.metrics
-                    )
+                    cut = follower_truncation.discard_old if followed.is_old else follower_truncation.truncate
+                    await cut(context.replicas, replica, part.diverged, context.node_id, context.metrics)
                     followed.newest_shared = part.diverged.epoch
                 elif self._is_current(followed) and part.restart is not None:
                     followed.newest_shared = followed.epoch
@@ -398,6 +411,8 @@ class Fetcher:
             raise
         else:
             replica.busy = False
+            if followed.is_old:
+                context.review(replica)
             self._resume(followed)
 
     async def _trim(self, followed: _FollowedReplica, log: PartitionLog, start: int) -> None:

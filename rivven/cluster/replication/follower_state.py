@@ -47,6 +47,11 @@ def may_lose_committed(log: LogView, high_watermark: int, row: PartitionRow) -> 
     return row.unclean_epoch > log.epoch_for_offset(high_watermark - 1)
 
 
+def predates_unclean_election(log: LogView, row: PartitionRow) -> bool:
+    """Whether the log may have committed records that an unclean election has lost since."""
+    return log.leader_epoch < row.unclean_epoch
+
+
 def may_restart(log: LogView, offset: int, row: PartitionRow, node_id: int) -> bool:
     """Whether a follower may replace its log by an empty one that begins at `offset`.
 

@@ -53,6 +53,26 @@ async def truncate(
     await log.replica_writer.truncate_to(offset)
 
 
+async def discard_old(
+    replicas: Replicas, replica: Replica, diverged: Diverged, node_id: int, metrics: Metrics
+) -> None:
+    """Takes one step towards emptying a replica from an old disk (`old_replicas`). Raises RivvenError.
+
+    What an unclean election has lost is first cut off as on any follower, so that it is reported and saved.
+    """
+    log, row = replica.log, replica.row
+    assert row is not None
+    keeps_lost = False
+    if follower_state.predates_unclean_election(log, row):
+        log.usable()
+        if follower_state.truncation_offset(log, diverged) < log.log_end_offset:
+            await truncate(replicas, replica, diverged, node_id, metrics)
+            return
+        keeps_lost = not replicas.has_erased(replica)  # An erasure removes the cut files of all replicas.
+    await replicas.renew(replica, 0, LeaderEpochs(), keep="cut files" if keeps_lost else "nothing")
+    metrics.replica_renewals.value += 1
+
+
 def _leave_isr(log: PartitionLog, reason: str) -> None:
     """`damaged_replicas` takes an offline replica out of the ISR, and only then replaces its log."""
     log.take_offline(f"{reason}. It leaves the ISR, and is copied anew")

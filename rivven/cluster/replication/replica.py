@@ -70,6 +70,7 @@ class Replica(Partition):
         "busy",
         "disputed",
         "epoch_start",
+        "erased_again",
         "key",
         "leadership",
         "leads",
@@ -97,6 +98,8 @@ class Replica(Partition):
         self.disputed = False
         """True if the replica is offline because it may hold committed records that the cluster lost. Its
         files are never replaced automatically."""
+        self.erased_again = False
+        """Whether this replica is from an old disk, and has applied the complete erasure orders."""
         self._store_waiters: CommitWaiters | None = None
         self._inherited: dict[int, ProducerEntry] = {}
         """By producer id: the last batches written under earlier leaders, kept to detect duplicates."""

@@ -15,6 +15,8 @@ Roles
 | leader   | the row names this node                                               | `Leader`  |
 | follower | the row names another node                                            | `Fetcher` |
 
+A replica from an old disk has to wait for its role: see `old_replicas`.
+
 Each new leader epoch ends the old role first. A leader that is cut off from the voters and from part of its
 ISR keeps its role, but sends its clients away, because it can commit nothing.
 
@@ -52,6 +54,7 @@ from rivven.cluster.replication.fetcher import Fetcher, FollowerContext
 from rivven.cluster.replication.leader import Leader
 from rivven.cluster.replication.leader_state import Leadership
 from rivven.cluster.replication.log_end_queries import LogEnds
+from rivven.cluster.replication.old_replicas import OldReplicas
 from rivven.cluster.replication.partition_work_queue import Backlog
 from rivven.cluster.replication.post_crash_elections import Doubts
 from rivven.cluster.replication.replica import Replica
@@ -116,6 +119,7 @@ class Replication:
         )
         self._leader.has_keys = self._has_keys
         self._damage = Damage(replicas, metadata, membership, self.review, metrics)
+        self._old = OldReplicas(replicas, metadata)
         self._log_ends = LogEnds(replicas, metadata, membership, links)
         self._doubts = Doubts(metadata, membership, self._log_ends, clock)
         self.unclean_elections = UncleanElections(metadata, membership, self._log_ends, clock)
@@ -136,7 +140,10 @@ class Replication:
         self._lines: defaultdict[tuple[int, str], list[Replica]] = defaultdict(list)
         """The pending log messages, by log level and text, each with the replicas that it will name."""
 
-    def start(self) -> None:
+    async def start(self) -> None:
+        """Call this before the node registers. Raises RivvenError."""
+        await self._old.open()
+        self._old.start(self._tasks)
         self._replicas.review = self.review
         self._context.links.serve(Call.FETCH, self._leader.handle)
         self._metadata.on_commit(self._on_commit)
@@ -235,12 +242,21 @@ class Replication:
         same_start = replica.node_epoch == node_epoch
         replica.manager, replica.node_epoch = self, node_epoch
         replica.adopt_partition_state(row)
+        is_old = replica.log.key in self._replicas.old
+        given_up = is_old and row is not None and row.leader != NO_LEADER and node_id not in row.synced
         # A log with an epoch that the cluster never reached means that the metadata has gone back in time.
-        if row is not None and replica.log.leader_epoch > row.leader_epoch and replica.online:
+        if (
+            row is not None
+            and replica.log.leader_epoch > row.leader_epoch
+            and replica.online
+            and not given_up
+        ):
             replica.take_offline_as_disputed(
                 f"it has leader epoch {replica.log.leader_epoch}, the cluster only {row.leader_epoch}"
             )
         leader = row.leader if row is not None and replica.online else NO_LEADER
+        if is_old and self._old.holds_back(replica):
+            leader = NO_LEADER
         # How many leader epochs have begun, or -1 if unknown. After exactly one, no other node can have led
         # in between.
         epochs = row.leader_epoch - old.leader_epoch if row and old and same_start else -1

@@ -29,6 +29,7 @@ Why a crash is safe
 A node stores no progress, so a restart begins by reading the listed offsets again, and rewrites only what
 still has one. It stores an order's certificate only after it has itself found the records gone. It works on
 each complete order whose certificate it lacks, which cleans a disk that comes back from before the order.
+Until then the replicas of such a disk serve nobody: see `old_replicas`.
 
 One task on the event loop owns all state. The metadata may change at each of its awaits.
 """
@@ -351,8 +352,11 @@ class Eraser:
             if work is None or work.replica.partition is not partition or not work.replica.update_orders(own):
                 work = self._work[key, period] = _Work(ReplicaErasure(partition, own, self._tools))
             replica = work.replica
+            is_old = key in self._replicas.old
             attempt = await self._attempt_step(work, replica.erase, has_time)
-            if attempt.clean:
+            if is_old:  # It may hold what no order lists, and a certificate would deny that.
+                _record_progress(reports, own, NOTHING, "the replica is from an old disk")
+            elif attempt.clean:
                 _record_progress(reports, own, DISKS, "", replica.done_bytes)
             else:
                 _record_progress(

@@ -86,4 +86,9 @@ class ErasureFeature:
         schedule = ErasureSchedule(s.metadata, s.clock, is_controller, s.trail.record, started_at)
         s.tasks.spawn(eraser.run(), "erasure")
         s.tasks.spawn(schedule.run(), "start erasures")
+        if s.replicas.old:
+            from rivven.features.erasure.old_replicas import OldReplicaEraser  # Only a cluster has those.
+
+            old = OldReplicaEraser(s.metadata, s.replicas, tools, self._certificate_store)
+            s.tasks.spawn(old.run(), "erase from old replicas")
         return schedule

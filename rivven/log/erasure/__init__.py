@@ -10,4 +10,11 @@ timestamps, and never learns whose data the records are.
 
 from rivven.workers.registry import register_jobs
 
-register_jobs("rivven.log.erasure.jobs", "find_listed", "erase_part", "erase_batches")
+register_jobs(
+    "rivven.log.erasure.jobs",
+    "find_listed",
+    "erase_part",
+    "erase_batches",
+    "keys_of_listed",
+    "earlier_values",
+)

@@ -10,7 +10,8 @@ ones, unless it is the last of a producer or of the log.
 from __future__ import annotations
 
 from bisect import bisect_left
-from collections.abc import Collection, Iterator
+from collections.abc import Collection, Iterator, Mapping
+from hashlib import sha256
 from typing import NamedTuple
 
 from rivven.errors import CorruptMessage
@@ -76,6 +77,14 @@ class Erasing:
         # No record of the batch is left.
         return without_records(header) if header.last_offset in self._needed else None
 
+    def listed_keys(self, batch: memoryview, header: BatchHeader) -> Iterator[tuple[bytes, int]]:
+        """Yields the key's digest and the offset of each listed record with a key. Raises CorruptMessage."""
+        if self._may_contain_listed(header):
+            body = _body(batch, header)
+            for span in self._records_to_erase(header, body):
+                if span.key_start >= 0:
+                    yield _key_digest(body, span), header.base_offset + span.offset_delta
+
     def _may_contain_listed(self, header: BatchHeader) -> bool:
         """Whether the batch may have a record that must be erased, judged by its header."""
         first = self._next_listed_offset(header.base_offset)
@@ -98,10 +107,7 @@ class Erasing:
         try:
             for span in batch_spans(header, body):
                 offset = header.base_offset + span.offset_delta
-                if header.log_append_time:
-                    timestamp = header.max_timestamp
-                else:
-                    timestamp = header.base_timestamp + span.timestamp_delta
+                timestamp = _timestamp(header, span)
                 # Some clients report every negative timestamp as -1.
                 same = (offset, timestamp) in self._records or (offset, max(timestamp, -1)) in self._records
                 if same or offset < self._floor:
@@ -110,6 +116,33 @@ class Erasing:
                     self.mismatched.append(offset)
         except RecordsUnreadable:
             raise _parse_error(header) from None
+
+
+def records_before(
+    batch: memoryview, header: BatchHeader, ends: Mapping[bytes, int]
+) -> Iterator[tuple[int, int]]:
+    """Yields the offset and the timestamp of each record that lies below the offset which `ends` has for its
+    key's digest. Raises CorruptMessage.
+    """
+    if header.is_control or not header.record_count:
+        return
+    body = _body(batch, header)
+    try:
+        for span in batch_spans(header, body):
+            offset = header.base_offset + span.offset_delta
+            if span.key_start >= 0 and offset < ends.get(_key_digest(body, span), 0):
+                yield offset, _timestamp(header, span)
+    except RecordsUnreadable:
+        raise _parse_error(header) from None
+
+
+def _key_digest(body: bytes, span: RecordSpan) -> bytes:
+    """Stands for a key, which may be large, and may be the identifier of a person."""
+    return sha256(body[span.key_start : span.key_end]).digest()[:16]
+
+
+def _timestamp(header: BatchHeader, span: RecordSpan) -> int:
+    return header.max_timestamp if header.log_append_time else header.base_timestamp + span.timestamp_delta
 
 
 def _body(batch: memoryview, header: BatchHeader) -> bytes:

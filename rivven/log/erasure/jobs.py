@@ -2,6 +2,7 @@
 
 `erasure.segments` runs `find_listed` and `erase_part` on a segment, in *parts* of a few megabytes, so that it
 can limit the rate. `erase_batches` works on bytes that the caller has read from the object store.
+`keys_of_listed` and `earlier_values` read parts too: they serve a compacted log that lacks the tombstones.
 
 A job keeps no state, and never changes its source: it writes a copy, which the caller puts in place. So a job
 that is interrupted does no harm. Every job raises CorruptMessage, KeyUnavailable and OSError.
@@ -15,8 +16,12 @@ Terms
 
 from __future__ import annotations
 
+from collections.abc import Iterator
+
+from rivven.log.aborted_transactions import AbortedBatches, decode_entries
 from rivven.log.encryption.sealing import seal_batch
-from rivven.log.erasure.batch import Erasing
+from rivven.log.erasure import record_list
+from rivven.log.erasure.batch import Erasing, records_before
 from rivven.log.files import Files, OsFiles
 from rivven.log.segment_rewrite import (
     SegmentWriter,
@@ -28,6 +33,7 @@ from rivven.log.segment_rewrite import (
 )
 from rivven.log.segment_rewrite_keys import SourceFields, TargetFields
 from rivven.log.worker_files import report_sync_failures
+from rivven.records.batch import BatchHeader
 from rivven.records.stored_timestamps import with_true_timestamp
 
 Wanted = tuple[int, bytes, tuple[int, ...]]
@@ -92,6 +98,47 @@ def erase_part(
         if following >= until:
             return following, writer.finish()
     return segment.size_bytes, writer.finish()
+
+
+def keys_of_listed(
+    source: SourceFields, position: int, size: int, records: bytes, aborted: bytes, files: Files | None = None
+) -> tuple[int, list[tuple[bytes, int]]]:
+    """Reads about `size` bytes of a segment. Returns the position reached, and the key's digest and the
+    offset of each listed record. Those of `aborted` transactions are left out, as they replace no value.
+    """
+    erasing, undone = Erasing(0, records), AbortedBatches(decode_entries(aborted))
+    found: list[tuple[bytes, int]] = []
+    reached = SourceSegment(*source).size_bytes
+    for batch, header, following in _batches_from(source, position, files):
+        if not (header.is_transactional and undone.find(header.producer_id, header.base_offset)):
+            found += erasing.listed_keys(batch, header)
+        if following >= position + size:
+            reached = following
+            break
+    return reached, found
+
+
+def earlier_values(
+    source: SourceFields, position: int, size: int, ends: dict[bytes, int], files: Files | None = None
+) -> tuple[int, bytes]:
+    """Reads about `size` bytes of a segment. Returns the position reached, and the encoded list of the
+    records that lie below the offset which `ends` has for their key's digest.
+    """
+    found: list[tuple[int, int]] = []
+    reached = SourceSegment(*source).size_bytes
+    for batch, header, following in _batches_from(source, position, files):
+        found += records_before(batch, header, ends)
+        if following >= position + size:
+            reached = following
+            break
+    return reached, record_list.encode_pairs(found)
+
+
+def _batches_from(
+    source: SourceFields, position: int, files: Files | None
+) -> Iterator[tuple[memoryview, BatchHeader, int]]:
+    segment = SourceSegment(*source)
+    return read_in_order((files or OsFiles()).open(segment.path, "read"), segment, position)
 
 
 def erase_batches(

@@ -17,6 +17,7 @@ from collections.abc import Iterator
 from dataclasses import dataclass, field
 from functools import partial
 from itertools import count
+from typing import Any
 
 from rivven.clock import Clock
 from rivven.config.settings import LONG_MAX
@@ -123,12 +124,9 @@ class SegmentEraser:
         again.
         """
         loaded = log.usable()
-        base = segment.base_offset
-        if segment.retired:
-            raise NotYet("a segment was replaced during the erasure, which will try again")
-        end = min(loaded.end_of(loaded.segment_number(base), LONG_MAX), log.written_end)
+        stored = _as_stored(log, segment)
+        base, end = stored.base_offset, stored.end_offset
         active = end == log.written_end
-        stored = ClosedSegment(base, end, segment.data.path, segment.written_position, holes=segment.holes)
         parts = [part for each in search.lists if (part := record_list.between(each, base, end))]
         position = 0
         may_have_records = bool(parts) or base < search.floor
@@ -153,6 +151,37 @@ class SegmentEraser:
         if not active or (end >= search.floor and not search.between(end, LONG_MAX)):
             search.clean.add(segment)
         return None
+
+    async def earlier_values(self, log: PartitionLog, search: Search) -> bytes:
+        """Returns the encoded list of the records that a later, listed record with the same key has
+        replaced.
+        """
+        ends: dict[bytes, int] = {}
+        for segment in list(search.unread(log)):
+            stored = _as_stored(log, segment)
+            span = stored.base_offset, stored.end_offset
+            aborted = await log.aborted_entries(*span)
+            for keys in await self._read(log, segment, "keys_of_listed", search.between(*span), aborted):
+                ends.update(keys)
+        last = max(ends.values(), default=0)
+        found: list[bytes] = []
+        for segment in [each for each in log.usable().segments if each.base_offset < last]:
+            found += await self._read(log, segment, "earlier_values", ends)
+        return b"".join(found)
+
+    async def _read(self, log: PartitionLog, segment: Segment, job: str, *arguments: object) -> list[Any]:
+        """Runs a job on each part of a segment, and returns what it has found there."""
+        stored = _as_stored(log, segment)
+        source = await self._source_arguments(log, stored) if stored.size_bytes else None
+        position, results = 0, []
+        while position < stored.size_bytes:
+            began, before = self._clock.monotonic(), position
+            position, found = await self._workers.run(
+                job, source, position, self._throttle.part_bytes, *arguments
+            )
+            results.append(found)
+            await self._throttle.spend(position - before, began)
+        return results
 
     async def _position_of(self, log: PartitionLog, segment: Segment, offset: int) -> int:
         """Returns the file position of the segment's first batch that reaches `offset`, or the file's end."""
@@ -206,6 +235,15 @@ class SegmentEraser:
         except OSError, RivvenError:
             await run_on_worker(context.threads, context.janitor, partial(swap.discard, context.files, path))
             raise
+
+
+def _as_stored(log: PartitionLog, segment: Segment) -> ClosedSegment:
+    """Describes what is written of a segment, which may be the active one. Raises NotYet."""
+    if segment.retired:
+        raise NotYet("a segment was replaced during the erasure, which will try again")
+    loaded, base = log.usable(), segment.base_offset
+    end = min(loaded.end_of(loaded.segment_number(base), LONG_MAX), log.written_end)
+    return ClosedSegment(base, end, segment.data.path, segment.written_position, holes=segment.holes)
 
 
 def _mark_erased(files: Files, directory: str) -> None:

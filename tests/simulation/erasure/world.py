@@ -22,9 +22,11 @@ from rivven.cluster.metadata.erasure_orders import (
     NoteTombstones,
     OrderErasure,
 )
+from rivven.cluster.metadata.placement import AlterSynced
 from rivven.errors import RivvenError
 from rivven.features.erasure.certificates import CertificateStore, records_digest
 from rivven.features.erasure.eraser import Eraser
+from rivven.features.erasure.old_replicas import OldReplicaEraser
 from rivven.features.erasure.replica import Tools
 from rivven.features.erasure.schedule import WAIT_SETTING, ErasureSchedule
 from rivven.log.compaction.cleaning_pass import CompactionPass, PassSettings
@@ -95,6 +97,7 @@ class Erasing:
 
     def prepare(self, monkeypatch):
         self.job_seconds, self.rate, self.broken, self.persons, self.audited = {}, 1 << 20, [], {}, []
+        self.restored = set()
         self.sealed = defaultdict(list)
         """By canary: the beginning of each ciphertext that holds it."""
         names, seal = random.Random(0), DataKey.seal
@@ -142,7 +145,8 @@ class Erasing:
             process.metadata, clock, partial(self.sweeps, process), self.audited.append, clock.monotonic()
         )
         process.metadata.on_commit(schedule.announce)
-        for work in (eraser, schedule, process.compactor):
+        old = OldReplicaEraser(process.metadata, process.replicas, tools, process.shelf)
+        for work in (eraser, old, schedule, process.compactor):
             process.tasks.spawn(work.run(), type(work).__name__)
 
     def decide(self, command):
@@ -152,7 +156,13 @@ class Erasing:
             if isinstance(event, ErasureStatus) and event.state == "complete":
                 self.bucket.settle()
                 self.broken += self.places_of(self.persons[event.key])
+        if isinstance(command, AlterSynced):
+            self.check_joining(command)
         return reply
+
+    def put_back(self, node, disk):
+        super().put_back(node, disk)
+        self.restored.add(node)
 
     # -- the check -------------------------------------------------------------------------------------------
 
@@ -165,6 +175,19 @@ class Erasing:
             for state, disk in (("", self.disks[node]), (" after a power cut", after_a_cut)):
                 contents |= {f"node {node}{state}: {path}": data for path, data in _files(disk._root, "")}
         return [place for place, data in contents.items() if any(mark in data for mark in marks)]
+
+    def check_joining(self, command):
+        """A replica from an old disk must be clean before it may be read, elected or copied."""
+        orders = self.image.of(ErasureOrders).in_state("complete")
+        for change in command.changes:
+            topic_id, index = change.partition
+            joined = {node for node, _ in change.joining} & set(
+                self.image.topics_by_id[topic_id].rows[index].synced
+            )
+            for node in joined & self.restored:
+                for order in orders:
+                    places = self.places_of(self.persons[order.key], [node])
+                    self.broken += [each for each in places if f"{topic_id}-{index}/" in each]
 
     def check(self):
         if self.broken:
