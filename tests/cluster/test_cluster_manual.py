@@ -97,7 +97,7 @@ def test_runbook_for_a_lost_disk_restores_the_node_with_all_records(site):
         assert "node 2 is down" in site.types("rivven cluster status --wait --within 0", code=15)
         site.types("rivven cluster replace 2 --dry-run")
         assert "rivven cluster replace 2" in site.types(f"{JOIN} # on 2", code=17)
-        site.follows("A lost disk")
+        site.follows("A lost or old disk")
     site.types("systemctl stop rivven # on 1")
     site.check_records()
 
@@ -147,7 +147,7 @@ def test_runbook_grows_a_single_node_into_a_replicated_cluster(site):
 
     assert "cluster-id" in site.types(SERVE, code=5)
     until(lambda: site.web(2).get("/v1/cluster").json["nodes"][0]["state"] == "down")
-    [for_node_2] = section("A lost disk")
+    [for_node_2] = section("A lost or old disk")
     site.types(
         for_node_2.replace("replace 2", "replace 1").replace("broker-1", "broker-2").replace("on 2", "on 1")
     )
@@ -176,7 +176,7 @@ def test_runbook_brings_back_a_node_that_was_restored_from_a_backup(site):
         backup.rename(data)
         assert "outdated" in site.types("systemctl start rivven # on 2", code=17)
         until(lambda: site.nodes("state")[2] == "down")
-        site.follows("A restored backup")
+        site.follows("A lost or old disk")
 
 
 def wait_until_the_backup_is_outdated(data):
