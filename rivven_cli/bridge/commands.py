@@ -235,6 +235,7 @@ def promote(
     for notice in notices:
         warn(notice)
     if dry_run:
+        warn("no bridge copies users, roles, ACLs or quotas: check that this cluster has them")
         rest.promote_bridge(session.admin.dry_run(), name, force)
         lag = rest.get_bridge(session.admin, name)["lag"]
         report_dry_run(

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-import re
+import shlex
 
 import pytest
 from confluent_kafka import Consumer, Producer, TopicPartition
@@ -115,17 +115,18 @@ def test_way_back_of_the_migration_guide_gives_kafka_each_committed_record_once(
     manual.replaced["kafka.example.com:9092"] = kafka.bootstrap
     manual.follow("mirror", "MirrorMaker 2")
     manual.grant("topic:orders", "describe")
-    [(_, lines)] = blocks(MIGRATION, "The way back")
+    manual.grant("group:way-back", "describe")
+    (_, command), (_, lines) = blocks(MIGRATION, "The way back")
+    manual.rivven(*api, *shlex.split(command)[1:])
     with (manual.directory / "mirror.properties").open("a") as file:
         file.write(lines)
+    # MirrorMaker remembers its place in a partition only once it has copied a record there.
     mirror = start_mirror_maker(manual)
-    [is_ready] = re.findall(r"once its log says `(.+?)`", MIGRATION.read_text())
-    mirror.until(lambda: is_ready in mirror.log.read_text())
-    abort_and_commit(here, "orders", "new")
-    mirror.until(lambda: "new" in there.values("orders"))
+    mirror.until(lambda: "offset for partition orders-0" in mirror.log.read_text())
 
-    mirror.stop()
-    abort_and_commit(here, "orders", "while it was down")
-    mirror.start()
-    mirror.until(lambda: "while it was down" in there.values("orders"))
-    assert there.values("orders") == here.values("orders") == [*history, "new", "while it was down"]
+    for value in "before the first copy", "after it":
+        mirror.stop()
+        abort_and_commit(here, "orders", value)
+        mirror.start()
+        mirror.until(lambda value=value: value in there.values("orders"))
+    assert there.values("orders") == here.values("orders") == [*history, "before the first copy", "after it"]

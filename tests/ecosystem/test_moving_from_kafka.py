@@ -5,11 +5,12 @@ from __future__ import annotations
 import re
 import shlex
 import shutil
+from contextlib import closing
 from pathlib import Path
 
 import pytest
 import yaml
-from confluent_kafka import Consumer, Producer, TopicPartition
+from confluent_kafka import Consumer, Producer, ShareConsumer, TopicPartition
 from confluent_kafka.admin import (
     AclBinding,
     AclBindingFilter,
@@ -32,7 +33,7 @@ from tests.shipped.apache_kafka import ACCOUNT, ApacheKafka
 from tests.shipped.connection import Account, Connection
 from tests.shipped.pki import make_pki
 from tests.shipped.ports import free_port
-from tests.shipped.tenants import rivven_as
+from tests.shipped.tenants import admin_of, rivven_as
 from tests.shipped.waiting import until
 
 pytestmark = pytest.mark.nightly
@@ -181,24 +182,31 @@ def test_acls_and_quotas_exported_from_apache_kafka_can_be_applied(manual, sourc
     assert sorted(exported, key=str) == sorted(quotas, key=str)
 
 
-def test_patterns_that_kafkas_acls_hide_in_part_are_named_or_said_to_be_unknown(manual, source):
-    user, site = Account("copier", "another-password"), Site(manual.broker)
+def login_of_new_user(manual, source, name):
+    user = Account(name, "another-password")
     scram = ScramCredentialInfo(ScramMechanism.SCRAM_SHA_256, 4096)
     upsertion = UserScramCredentialUpsertion(user.user, scram, user.password.encode())
     source.admin.alter_user_scram_credentials([upsertion])[user.user].result()
     connection = Connection(source.connection.bootstrap, source.connection.ca, user)
-    file = connection.librdkafka_file(manual.directory / "copier.properties")
+    return connection.librdkafka_file(manual.directory / f"{name}.properties")
 
-    def add_acls(*acls):
-        bindings = [AclBinding(*each[:3], "User:copier", "*", *each[3:]) for each in acls]
-        for created in source.admin.create_acls(bindings).values():
-            created.result()
+
+def add_acls(source, user, *acls):
+    bindings = [AclBinding(*each[:3], f"User:{user}", "*", *each[3:]) for each in acls]
+    for created in source.admin.create_acls(bindings).values():
+        created.result()
+
+
+def test_patterns_that_kafkas_acls_hide_in_part_are_named_or_said_to_be_unknown(manual, source):
+    file, site = login_of_new_user(manual, source, "copier"), Site(manual.broker)
 
     def warnings():
         words = "--from", file, "--topics", "hr-*,open*,wages*", "--groups", "hr-*", "--dry-run"
         return rivven_as(site.node, None, "bridge", "create", "b", *words).stderr
 
     add_acls(
+        source,
+        "copier",
         ("TOPIC", "hr-", "PREFIXED", "ALL", "ALLOW"),
         ("TOPIC", "open", "PREFIXED", "ALL", "ALLOW"),
         ("TOPIC", "hr-secret", "LITERAL", "ALL", "DENY"),
@@ -207,7 +215,7 @@ def test_patterns_that_kafkas_acls_hide_in_part_are_named_or_said_to_be_unknown(
     )
     unknown = r"--topics\): wages\*; it is unknown .*: hr-\* .*, open\* .*; it is unknown .* groups .*: hr-\*"
     until(lambda: re.search(unknown, warnings()), 60, warnings)
-    add_acls(("BROKER", "kafka-cluster", "LITERAL", "DESCRIBE", "ALLOW"))
+    add_acls(source, "copier", ("BROKER", "kafka-cluster", "LITERAL", "DESCRIBE", "ALLOW"))
     until(lambda: "unknown" not in warnings(), 60, warnings)
     told = warnings()
     assert "--topics): hr-*, wages*;" in told and "--groups): hr-*" in told
@@ -247,7 +255,7 @@ def test_bridge_copies_a_compacted_kafka_topic_with_its_gaps_even_after_a_restar
     assert len(here) < here[-1][1]
 
 
-def test_mirror_starts_at_kafkas_log_start_and_stops_when_uncopied_records_were_deleted(manual, source):
+def test_mirror_starts_at_kafkas_log_start_and_goes_on_when_uncopied_records_were_deleted(manual, source):
     def delete_before(offset):
         [deleting] = source.admin.delete_records([TopicPartition("clicks", 0, offset)]).values()
         deleting.result()
@@ -261,23 +269,73 @@ def test_mirror_starts_at_kafkas_log_start_and_stops_when_uncopied_records_were_
     source.write("clicks", map(str, range(20, 40)))
     delete_before(30)
     site.rivven("bridge", "resume", "b")
-    assert "deleted the offsets 20 to 29" in stop_of(site)
-    assert manual.topics.end_offsets("clicks") == {0: 20}
-    site.rivven("bridge", "resume", "b", "--accept-gaps", "clicks")
     assert "the offsets 20 to 29 are missing" in site.rivven("bridge", "promote", "b")
     assert stored(manual.topics, "clicks") == stored(source, "clicks")
 
 
-def test_share_group_of_kafka_is_named_before_the_promotion_and_skips_no_waiting_record(manual, source):
-    source.create_topic("tasks")
-    start = ConfigEntry("share.auto.offset.reset", "earliest", incremental_operation=AlterConfigOpType.SET)
-    group = ConfigResource(ConfigResource.Type.GROUP, "tasks", incremental_configs=[start])
+def alter_group(source, name, settings):
+    entries = [ConfigEntry(*each, incremental_operation=AlterConfigOpType.SET) for each in settings.items()]
+    group = ConfigResource(ConfigResource.Type.GROUP, name, incremental_configs=entries)
     source.admin.incremental_alter_configs([group])[group].result()
-    source.write("tasks", ["finished"])
-    assert share_until(source.connection, "tasks", "finished") == ["finished"]
+
+
+def work_at_kafka(source, name, *jobs):
+    """Kafka's start offset trails by one acknowledgement, so each job gets its own."""
+    for job in jobs:
+        source.write(name, [job])
+        assert share_until(source.connection, name, job) == [job]
+
+
+def test_share_group_of_kafka_keeps_its_start_offset_and_its_settings(manual, source):
+    settings = {"share.auto.offset.reset": "earliest", "share.isolation.level": "read_committed"}
+    source.create_topic("payouts")
+    alter_group(source, "payouts", settings)
+    work_at_kafka(source, "payouts", "first", "second", "last")
+    producer = Producer(source.connection.librdkafka(transactional_id="payer"))
+    producer.init_transactions(120)
+    producer.begin_transaction()
+    producer.produce("payouts", "cancelled")
+    assert not producer.flush(120)
+    producer.abort_transaction(120)
+    source.write("payouts", ["waiting"])
+    site = bridged(manual, source, "payouts")
+
+    assert re.search("at Kafka's start offsets.*: payouts\n", site.rivven("bridge", "promote", "b"))
+
+    with admin_of(site.node) as admin:
+        assert admin.group_settings("payouts") == settings
+    jobs = share_until(manual.broker.connection(), "payouts", "waiting")
+    assert jobs in (["waiting"], ["last", "waiting"])
+
+
+def test_share_group_of_kafka_that_starts_at_latest_and_has_finished_nothing_skips_no_job(manual, source):
+    source.create_topic("fresh")
+    settings = source.connection.librdkafka(group_id="fresh", share_acknowledgement_mode="explicit")
+    with closing(ShareConsumer(settings)) as consumer:
+        consumer.subscribe(["fresh"])
+
+        def is_working():
+            source.write("fresh", ["early"])
+            return consumer.poll(1)
+
+        until(is_working, 120)
+        source.write("fresh", ["waiting"])
+        site = bridged(manual, source, "fresh")
+        site.rivven("bridge", "promote", "b")
+    assert "early" in share_until(manual.broker.connection(), "fresh", "waiting")
+
+
+def test_share_group_whose_settings_kafka_hides_is_named_and_skips_no_waiting_record(manual, source):
+    source.create_topic("tasks")
+    alter_group(source, "tasks", {"share.auto.offset.reset": "earliest"})
+    work_at_kafka(source, "tasks", "finished")
     source.write("tasks", ["waiting"])
-    site = bridged(manual, source, "tasks")
-    site.caught_up("b")
+    file = login_of_new_user(manual, source, "narrow")
+    add_acls(source, "narrow", ("TOPIC", "tasks", "LITERAL", "ALL", "ALLOW"))
+    add_acls(source, "narrow", ("GROUP", "tasks", "LITERAL", "DESCRIBE", "ALLOW"))
+    site, words = Site(manual.broker), ("bridge", "create", "b", "--from", file, "--topics", "tasks")
+    until(lambda: not rivven_as(site.node, None, *words, "--groups", "tasks").returncode, 60)
+    site.until_status("b", lambda status: status["lag"] == 0 and status["queue_warnings"])
 
     said = site.rivven("bridge", "promote", "b", "--dry-run")
     assert re.search("whose state it cannot tell.*finished jobs run again.*: tasks\n", said)

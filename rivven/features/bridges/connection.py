@@ -138,7 +138,7 @@ class SourceConnection:
         """The monotonic time at which the connection's SASL session must be renewed."""
         self._client_id = client_id
         self._receiver = receiver
-        self._versions: dict[int, tuple[int, int]] = {ApiVersionsRequest.__api_key__: (0, 3)}
+        self.versions: dict[int, tuple[int, int]] = {ApiVersionsRequest.__api_key__: (0, 3)}
         self._correlation_id = 0
 
     @classmethod
@@ -163,7 +163,7 @@ class SourceConnection:
         except SourceFailed as error:
             hint = "check security.protocol" + (", and the client's certificate" if context else "")
             raise SourceFailed("protocol", f"{error.message}: {hint}") from None
-        connection._versions = {api.api_key: (api.min_version, api.max_version) for api in answer.api_keys}
+        connection.versions = {api.api_key: (api.min_version, api.max_version) for api in answer.api_keys}
         return connection
 
     @property
@@ -176,7 +176,7 @@ class SourceConnection:
     def version_of(self, request: type[Request], newest: int | None = None) -> int:
         """Returns the request's highest version that both sides support. Raises SourceFailed."""
         key = request.__api_key__
-        lowest, highest = self._versions.get(key, (0, -1))
+        lowest, highest = self.versions.get(key, (0, -1))
         version = min(highest, APIS[key].max, highest if newest is None else newest)
         if version < max(lowest, APIS[key].decodable_from):
             raise SourceFailed("protocol", f"{self.address} speaks no usable version of {key.name}")

@@ -21,7 +21,6 @@ from rivven.features.bridges.promotion import abbreviate_list
 from rivven.features.bridges.share_group_sync import QueuePlan
 from rivven.features.bridges.source import SourceCluster
 from rivven.features.bridges.source_metadata import SourceGroups
-from rivven.features.bridges.source_share_groups import read_progress
 from rivven.types import PartitionByName
 
 Expired = Mapping[PartitionByName, range]
@@ -50,11 +49,11 @@ async def queue_positions(
 ) -> AsyncIterator[Position]:
     """Yields the oldest unfinished jobs of the share groups that may be affected. Raises RivvenError."""
     topics = {topic for topic, _ in expired}
-    for node, group in plan.followers:
-        if topics.intersection(group.topics):
-            for topic, partitions in (await read_progress(source, node, group.name)).items():
+    for follower in plan.followers:
+        if topics.intersection(follower.group.topics):
+            for topic, partitions in (await follower.progress(source)).items():
                 for index, progress in partitions.items():
-                    yield group.name, (topic, index), progress.first_unfinished
+                    yield follower.group.name, (topic, index), progress.first_unfinished
 
 
 def list_expired(

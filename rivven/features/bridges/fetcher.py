@@ -359,12 +359,6 @@ class BridgeFetching:
         earliest = await self._source.list_broker_offsets(node, epochs, EARLIEST)
         latest = await self._source.list_broker_offsets(node, epochs, LATEST)
         described = await self._source.metadata({name: None for name, _ in epochs})
-        deleted = [
-            c.source_partition
-            for c, at in zip(copies, positions, strict=True)
-            if earliest.get(c.source_partition, 0) > at.offset + at.compares
-        ]
-        processed = await self._source.streams_offsets(deleted)
         ids = {topic.name: topic.topic_id for topic in described.topics if not topic.error_code}
         for copy, position in zip(copies, positions, strict=True):
             mirror, partition = copy.mirror, copy.source_partition
@@ -373,9 +367,7 @@ class BridgeFetching:
                 self._reassign(copy)
             elif partition in earliest and partition in latest:
                 try:
-                    copy.handle_out_of_range(
-                        position, earliest[partition], latest[partition], processed.get(partition, -1)
-                    )
+                    copy.handle_out_of_range(position, earliest[partition], latest[partition])
                 except CannotMirror as error:
                     self._stop(copy, error)
 

@@ -132,7 +132,9 @@ def list_missing_records(
         if stop := mirror.stopped.get(WHOLE_TOPIC):
             yield Loss(Cause.INCOMPLETE_PARTITIONS, name, stop)
         for index, gaps in mirror.gaps.items():
-            yield from (Loss(Cause.ACCEPTED_GAPS, f"{name}-{index}", gap.text) for gap in gaps)
+            for gap in gaps:
+                cause = Cause.DELETED_AT_SOURCE if gap.cause == "deleted" else Cause.ACCEPTED_GAPS
+                yield Loss(cause, f"{name}-{index}", gap.text)
     for row in rows:
         name = f"{row.topic}-{row.partition}"
         if WHOLE_TOPIC in mirrors[row.topic].stopped:

@@ -34,11 +34,14 @@ class CopyAudit:
         self._metrics.copied(bridge.name, size)
 
     def record_change(self, bridge: Bridge, action: str, result: str = SUCCESS, reason: str = "") -> None:
-        """Audits a change of a bridge. Every action except `problem` results from an operator's request."""
-        facts: dict[str, Fact] = {"operator": True} if bridge.realm and action != "problem" else {}
+        """Audits a change of a bridge. All actions but `problem` and `gap` follow an operator's request."""
+        facts: dict[str, Fact] = (
+            {"operator": True} if bridge.realm and action not in ("problem", "gap") else {}
+        )
         self._write(bridge, "bridge_change", action, facts, result, reason)
 
     def record_gap(self, bridge: Bridge, text: str) -> None:
+        _log.warning("bridge %s: %s", bridge.name, visible(text))
         self.record_change(bridge, "gap", SUCCESS, text)
 
     def record_lifted_mask(self, bridge: Bridge, reason: str) -> None:

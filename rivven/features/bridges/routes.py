@@ -142,7 +142,7 @@ class MirrorPartitionInfo(BaseModel):
     lag: int | None
     stopped: bool = Field(description="It is not copied until the bridge is resumed.")
     problem: str
-    gaps: list[str] = Field(description="What it lacks, as the operator has accepted.")
+    gaps: list[str] = Field(description="What it lacks: accepted, or deleted at the source.")
 
 
 class CopyEndInfo(BaseModel):

@@ -4,8 +4,9 @@ from __future__ import annotations
 
 import asyncio
 import ssl
-from collections.abc import Callable, Collection, Iterable, Mapping
-from typing import Any
+from collections.abc import Callable, Iterable, Mapping, Sequence
+from itertools import batched
+from typing import Any, NamedTuple
 
 from rivven.api.configs import BRIDGE_RESOURCE, ConfigResource
 from rivven.clock import Clock
@@ -18,13 +19,15 @@ from rivven.features.bridges.properties import SourceSettings, source_settings
 from rivven.protocol.messages import ListOffsetsRequest, MetadataRequest, MetadataResponse
 from rivven.protocol.messages.configs import DescribeConfigsRequest
 from rivven.protocol.messages.group_admin import ListGroupsRequest, ListGroupsResponse
-from rivven.protocol.messages.offsets import OffsetFetchRequest
+from rivven.protocol.messages.offsets import OffsetFetchRequest, OffsetFetchResponse
 from rivven.protocol.schema import Request
 from rivven.text import visible
 from rivven.tls.contexts import client_context, install_certificate
 from rivven.types import PartitionByName
 
 LATEST, EARLIEST = -1, -2
+WITHOUT_MEMBERS = ("", "Empty", "Dead")
+"""The states of a listed group that has no members."""
 SOURCE_NODES_MAX = 1_000
 """The most brokers that a source may list. Each may cost a connection on every node here.
 
@@ -33,9 +36,19 @@ Limit (Settings of bridges): brokers of a source cluster. Refusal: the bridge pa
 ADDRESSES_PER_TRY = 3
 """The addresses that one request for any broker tries. The next request continues with the others."""
 
-_PURGED_BY_STREAMS = ("-repartition", "-subscription-registration-topic", "-subscription-response-topic")
-"""The suffixes of Kafka Streams' repartition topics. Their prefix is the application id, also its group id.
-"""
+GROUPS_AT_ONCE = 50
+"""The groups in one request. Each may have 10,000 partitions before the response gets too large."""
+
+_SEVERAL_GROUPS_SINCE = 8
+"""The version of OffsetFetch that came with Kafka 3.0."""
+_OFFSETS_BY_NAME_UNTIL = 9
+
+
+class GroupOffsets(NamedTuple):
+    offsets: dict[PartitionByName, tuple[int, str]]
+    """Each committed offset with its metadata."""
+    codes: dict[str, int]
+    """The error codes by topic, and under "" the group's."""
 
 
 class SourceCluster:
@@ -54,6 +67,7 @@ class SourceCluster:
         self._clock = clock
         self._context: ssl.SSLContext | None = None
         self._idle: dict[int | None, SourceConnection] = {}
+        self._versions: dict[int | None, Mapping[int, tuple[int, int]]] = {}
         self._failures = 0
         self._closed = False
 
@@ -112,6 +126,7 @@ class SourceCluster:
     async def _send_on_connection(
         self, connection: SourceConnection, request: Request, node: int | None, newest: int | None
     ) -> Any:
+        self._versions[node] = connection.versions
         try:
             return await connection.send(request, newest)
         except SourceFailed:
@@ -120,6 +135,10 @@ class SourceCluster:
         finally:
             if self._closed or connection.closed or self._idle.setdefault(node, connection) is not connection:
                 connection.close()
+
+    def speaks(self, node: int, request: type[Request], version: int = 0) -> bool:
+        """Whether a broker had this version of a request, or a later one, when it was last asked anything."""
+        return self._versions.get(node, {}).get(request.__api_key__, (0, -1))[1] >= version
 
     async def metadata(self, topics: Iterable[str] | None) -> MetadataResponse:
         """Fetches the metadata of these topics, or of all if None, and updates the brokers' addresses."""
@@ -132,6 +151,7 @@ class SourceCluster:
         self.nodes = {node.node_id: Address(visible(node.host[:255]), node.port) for node in answer.brokers}
         for gone in self._idle.keys() - self.nodes.keys() - {None}:
             self._idle.pop(gone).close()
+        self._versions = {node: each for node, each in self._versions.items() if node in self.nodes}
         return answer
 
     async def read_bridge_key(self, asked: str, node: int | None = None) -> tuple[int, str | None]:
@@ -193,47 +213,36 @@ class SourceCluster:
             raise SourceFailed("protocol", error_name(listed.error_code))
         return listed.groups
 
-    async def committed_offsets(
-        self, node: int, group: str
-    ) -> tuple[dict[PartitionByName, tuple[int, str]], dict[str, int]]:
-        """Returns a group's (offset, metadata) by partition, and error codes by topic ("" for the group)."""
-        answer = await self.send(OffsetFetchRequest(group_id=group, topics=None), node, 7)
-        rows = [(each.name, row) for each in answer.topics for row in each.partitions]
-        codes = {"": answer.error_code} | {name: row.error_code for name, row in rows if row.error_code}
-        offsets = {
-            (name, row.partition_index): (row.committed_offset, row.metadata or "")
-            for name, row in rows
-            if row.committed_offset >= 0
-        }
-        return offsets, {
-            name: code for name, code in codes.items() if code not in (0, ErrorCode.GROUP_ID_NOT_FOUND)
-        }
-
-    async def streams_offsets(self, partitions: Collection[PartitionByName]) -> dict[PartitionByName, int]:
-        """Returns the application's committed offset for each Kafka Streams repartition topic in
-        `partitions`.
-        """
-        wanted = [partition for partition in partitions if partition[0].endswith(_PURGED_BY_STREAMS)]
-        names, found = {name for name, _ in wanted}, dict[PartitionByName, int]()
-        if not wanted:
+    async def committed_offsets(self, node: int, groups: Sequence[str]) -> dict[str, GroupOffsets]:
+        """Returns the offsets of groups that `list_broker_groups` has found at this node."""
+        found = {}
+        if not self.speaks(node, OffsetFetchRequest, _SEVERAL_GROUPS_SINCE):
+            for name in groups:
+                answer = await self.send(OffsetFetchRequest(group_id=name, topics=None), node, 7)
+                found[name] = await _group_offsets(answer)
             return found
-        for node in list(self.nodes):
-            async for group in iterate_with_pauses(await self.list_broker_groups(node), 256):
-                # An application's id is its group id, and begins the names of its repartition topics.
-                if own := {name for name in names if name.startswith(f"{group.group_id}-")}:
-                    offsets, codes = await self.committed_offsets(node, group.group_id)
-                    if code := codes.get(""):
-                        raise SourceFailed(
-                            "protocol",
-                            f"the source answers {error_name(code)} when asked for a group's committed"
-                            " offsets",
-                        )
-                    # If several groups match, only what all of them have processed counts.
-                    for partition in (each for each in wanted if each[0] in own and each in offsets):
-                        found[partition] = min(
-                            offsets[partition][0], found.get(partition, offsets[partition][0])
-                        )
+        for some in batched(groups, GROUPS_AT_ONCE, strict=False):
+            asked = [OffsetFetchRequest.OffsetFetchRequestGroup(group_id=name, topics=None) for name in some]
+            answer = await self.send(OffsetFetchRequest(groups=asked), node, _OFFSETS_BY_NAME_UNTIL)
+            found |= {each.group_id: await _group_offsets(each) for each in answer.groups}
+        if found.keys() != set(groups):
+            raise SourceFailed("protocol", "the source does not answer OffsetFetch as it was asked")
         return found
+
+
+async def _group_offsets(
+    answer: OffsetFetchResponse | OffsetFetchResponse.OffsetFetchResponseGroup,
+) -> GroupOffsets:
+    offsets, codes = {}, {"": answer.error_code}
+    topics: Sequence[Any] = answer.topics
+    async for topic in iterate_with_pauses(topics, 16):
+        for row in topic.partitions:
+            if row.error_code:
+                codes[topic.name] = row.error_code
+            if row.committed_offset >= 0:
+                offsets[topic.name, row.partition_index] = row.committed_offset, row.metadata or ""
+    no_errors = ErrorCode.NONE, ErrorCode.GROUP_ID_NOT_FOUND
+    return GroupOffsets(offsets, {name: code for name, code in codes.items() if code not in no_errors})
 
 
 def _tls_context(settings: SourceSettings) -> ssl.SSLContext:

@@ -24,6 +24,10 @@ _IN_FILES: Final = (
 )
 _WORDS: Final = {kind.value: word for kind, word in TYPE_WORDS.items()}
 _ONLY_IN_ROLES: Final = (Operation.CREATE_TOKENS, Operation.DESCRIBE_TOKENS, Operation.TWO_PHASE_COMMIT)
+_NO_USERS_OR_ROLES: Final = (
+    "users and roles are not exported, and no bridge copies them: create them here"
+    " (at a Rivven, `rivven export` prints them, without passwords)"
+)
 
 
 class SourceAccess(Struct):
@@ -48,7 +52,7 @@ async def describe_acls(source: SourceCluster) -> DescribeAclsResponse:
 
 async def read_acls_and_quotas(source: SourceCluster) -> SourceAccess:
     """Returns the source's ACLs and quotas. Raises RivvenError rather than silently omit a refused list."""
-    found = SourceAccess()
+    found = SourceAccess(warnings=[_NO_USERS_OR_ROLES])
     acls = await describe_acls(source)
     if acls.error_code == ErrorCode.SECURITY_DISABLED:
         found.warnings.append("the source has no authorizer, so its clients need new ACLs or roles here")

@@ -252,10 +252,6 @@ class SimulatedSource:
                 continue
         return found
 
-    async def streams_offsets(self, places):
-        known = self.world.streams_offsets
-        return {place: known[place] for place in places if place in known}
-
     async def send(self, request, newest, reserve):
         await self.travel()
         answer, by_id = FetchResponse(), min(newest or 99, self.world.fetch_version) > 12

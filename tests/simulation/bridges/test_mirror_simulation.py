@@ -29,7 +29,7 @@ from rivven.records.batch import (
 from rivven.records.control import Marker
 from rivven.rules.rule import DataRule, Validate
 from tests.seeds import seeds
-from tests.simulation.bridges.sources import ModelPartition, OwnPartition, SimulatedSource, committed
+from tests.simulation.bridges.sources import ModelPartition, OwnPartition, committed
 from tests.simulation.bridges.world import MirrorWorld
 from tests.unit.cluster.markers import write_marker
 
@@ -124,6 +124,7 @@ class History:
 
     async def expect_the_source(self):
         assert not self.world.stop_of("t"), f"needless stop: {self.world.stop_of('t')}"
+        assert not self.world.gaps_of("t"), "needless gap"
         await self.expect(committed(self.source.history), start=self.source.start)
 
     def end_transactions(self):
@@ -303,23 +304,31 @@ async def leave_a_transaction_open(history):
     history.source.produce(producer=7, key=b"open")
 
 
-async def purged(history):
-    """Kafka Streams deletes what it has processed, and with it the marker of a transaction."""
+async def outrun(history, delete):
+    """The source deletes records that are not copied, and with them the marker of a transaction."""
     world, source = history.world, history.source
     await history.begin()
-    await history.live(20, "t")
+    await history.live(20, "t", tidy=False)
     await leave_a_transaction_open(history)
     await history.settle()
-    world.source_is_down = True
+    world.source_is_down, copied = True, source.end
     await asyncio.sleep(1)
     history.end_transactions()
-    source.produce(producer=-1)
-    world.streams_offsets["t", 0] = source.end
-    source.delete_before(source.end)
-    await history.live(history.random.choice((0, 20)), "t")
+    delete(source)
+    start = source.start
+    await history.live(history.random.choice((0, 20)), "t", tidy=False)
     history.end_transactions()
     await history.settle()
-    await history.expect_the_source()
+    assert not world.stop_of("t"), f"needless stop: {world.stop_of('t')}"
+    gaps = [(gap.cause, gap.first, gap.end) for gap in world.gaps_of("t")]
+    assert gaps == [("deleted", copied, start)], "the gap is not listed"
+    await history.expect(committed(source.history), start=source.start)
+
+
+def purge(source):
+    """As Kafka Streams does in a repartition topic."""
+    source.produce(producer=-1)
+    source.delete_before(source.end)
 
 
 async def less_compacted(history):
@@ -468,7 +477,6 @@ def restore_and_regrow(source):
 
 def delete_ahead(source):
     end = source.end
-    source.end_transaction(7)
     for _ in range(3):
         source.produce(producer=-1)
     source.delete_before(source.random.randint(end + 1, source.end))
@@ -546,6 +554,7 @@ async def chained(history):
     for name in ("t", "u"):
         await history.settle(name)
         assert not world.stop_of(name), f"needless stop: {world.stop_of(name)}"
+        assert not world.gaps_of(name), "needless gap"
         await history.promote(name, source_goes_on=False)
         await world.recover()
         await world.whole()
@@ -584,13 +593,9 @@ SCENARIOS = {
     "less compacted": (less_compacted, True),
     "idle": (idle, True),
     "clock": (under_wrong_clocks, True),
-    "purged": (purged, False),
-    "retention": (
-        lambda history: going_on(
-            history, delete_ahead, "before they were copied", before_harm=leave_a_transaction_open
-        ),
-        False,
-    ),
+    "purged": (partial(outrun, delete=purge), False),
+    "retention": (partial(outrun, delete=delete_ahead), False),
+    "retention of a table": (partial(outrun, delete=delete_ahead), True),
     "anew": (lambda history: harmed(history, make_anew, "made anew"), False),
     "damage": (lambda history: going_on(history, damage, "corrupt"), False),
     "format": (lambda history: going_on(history, write_old_format, "old record format"), False),
@@ -660,10 +665,6 @@ async def _remembers_its_rules(copy, *given, store=PartitionCopy._store_batches)
         del copy._rules
 
 
-async def _knows_none(*_):
-    return {}
-
-
 async def _agrees(*_):
     return True
 
@@ -677,7 +678,6 @@ _REAL_BEGIN = PartitionCopy._lowest_offset.fget
 MISSED_TRUNCATION = "no stop for 'truncated'"
 MISSED_TOMBSTONES = "no stop for 'delete.retention.ms'"
 STOP_FOR_COMPACTION = "needless stop: the source has compacted"
-STOP_FOR_DELETION = "needless stop: the source has deleted"
 OPEN_TRANSACTION = "a transaction stays open"
 SWITCHED_OFF = {
     "the comparison": ("truncation", MISSED_TRUNCATION, [(PartitionCopy, "_compare_last_batch", _passes)]),
@@ -699,14 +699,9 @@ SWITCHED_OFF = {
     ),
     "the checksum in a checkpoint": ("emptied", MISSED_TRUNCATION, [(PartitionCopy, "_saved_crc", -1)]),
     "the time in a checkpoint": ("idle", STOP_FOR_COMPACTION, [(PartitionCopy, "checkpoint_due", None)]),
-    "the offsets of Kafka Streams": (
-        "purged",
-        STOP_FOR_DELETION,
-        [(SimulatedSource, "streams_offsets", _knows_none)],
-    ),
     "the aborts in a gap": ("purged", OPEN_TRANSACTION, [(PartitionCopy, "_abort_markers", lambda _: [])]),
     "asking for a gap": (
-        "retention",
+        "damage",
         "a gap was recorded that nobody has accepted",
         [(Bridges, "_resumed_mirrors", _resume_accepts)],
     ),
@@ -723,7 +718,7 @@ SWITCHED_OFF = {
     ),
     "the source's start": (
         "retention",
-        "no stop for 'before they were copied'",
+        "the gap is not listed",
         [
             (PartitionCopy, "handle_out_of_range", _begins_at_the_start),
             (
@@ -755,7 +750,7 @@ SWITCHED_OFF = {
     ),
     "waiting for a chain's middle to begin": (
         "chain",
-        STOP_FOR_DELETION,
+        "needless gap",
         [(Replicas, "is_below_source_start", lambda *_: False)],
     ),
     "other producer ids": (

@@ -30,7 +30,6 @@ class MirrorWorld(World):
         super().__init__(seed)
         self.thread_write_bytes = (1, 500, 20_000)
         self.sources, self.source_is_down, self.quota = {}, False, None
-        self.streams_offsets = {}
         self.rules, self.while_judging = (), lambda: None
         self.fetch_version = self.random.choice((12, 17))
         self.skipped_ms, decide = 0, self.machine.decide
