@@ -121,19 +121,20 @@ def alter(
 def delete(session: CliSession, name: str, yes: bool, dry_run: bool, output: str) -> None:
     """Delete a namespace with its topics, groups, ACLs, and masking and validation rules.
 
-    Its sessions are closed.
+    Its sessions are closed, and the namespaces that import its topics lose them. This cannot be undone: no
+    grace period or deletion protection applies.
     """
     from rivven_client.admin.tenants import END_SECONDS, namespace_parts
 
     parts = namespace_parts(name)
+    effect = "ends its exports and cannot be undone: no grace period or deletion protection applies"
     if dry_run:
         rest.delete_namespace(session.admin.dry_run(), *parts)
         used = rest.get_namespace(session.admin, *parts)["used"]
-        report_dry_run(
-            output, f"delete namespace {name} with {describe_contents(used)}", {"name": name, "used": used}
-        )
+        change = f"delete namespace {name} with {describe_contents(used)}; this {effect}"
+        report_dry_run(output, change, {"name": name, "used": used, "warning": f"this {effect}"})
         return
-    confirm(f"Delete namespace {name} with all its topics?", yes)
+    confirm(f"This {effect}. Delete namespace {name} with all its topics?", yes)
     with timeout_hint("a deletion that has begun goes on by itself once nothing holds it up"):
         rest.delete_namespace(session.admin_with_timeout(END_SECONDS), *parts)
     report_done(output, f"namespace {name} deleted", {"name": name})
