@@ -5,6 +5,8 @@ from __future__ import annotations
 import weakref
 from collections.abc import AsyncIterator, Iterable, Iterator
 
+from rivven.cluster.metadata.copied_schema_ids import resolve_with_imports
+from rivven.cluster.metadata.registry.id_resolution import IdResolver, Resolution
 from rivven.cluster.metadata.registry.index import SubjectIndex
 from rivven.cluster.metadata.registry.records import (
     StoredSchema,
@@ -64,6 +66,11 @@ class RegistryView:
                 )
                 if used and self.sees(f"{alias}-value"):
                     yield self._imported_registry(alias)
+
+    def resolve_with_imports(self, topic: str, schema_id: int, own: StoredSchema | None) -> Resolution:
+        """Resolves an id in one of the namespace's own topics, which may hold copies of imported records."""
+        resolver = IdResolver(self.own, topic)
+        return resolve_with_imports(self._root.image, self.call.stored(topic), resolver, schema_id, own)
 
     def _exporter_registry(self, stored: str) -> Subjects | None:
         image = self._root.image

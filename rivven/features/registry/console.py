@@ -99,7 +99,12 @@ class MessageSchemas:
             return resolver.with_guid(named)
         # A search keeps one schema for an id, so both stay raw if keys and values mean different ones.
         schemas = resolver.resolve_for_readers(named)
-        return schemas if len(schemas) == 1 else []
+        if len(schemas) != 1:
+            return []
+        if index is not self._view.own:
+            return schemas
+        meant = self._view.resolve_with_imports(self._topic, named, schemas[0]).schema
+        return schemas if meant is not None and meant.digest == schemas[0].digest else []
 
 
 def _version_summary(index: SubjectIndex, version: SubjectVersion) -> dict[str, Any]:

@@ -305,7 +305,26 @@ async def _find_by_id(request: RegistryRequest) -> tuple[SubjectIndex, StoredSch
             raise RegistryRefusal(40403, f"Schema {number} differs between the subject's contexts: {advice}")
     elsewhere = not names_context and subject not in index.subjects
     imports = [*request.imports_containing_schema(number)] if elsewhere else []
+    if subject and not names_context and (schema is None or not _has_version_in(index, schema, subject)):
+        meant, in_doubt = request.resolve_with_imports(topic_of_subject(subject), number, schema)
+        if in_doubt:
+            request.require(Operation.DESCRIBE, subject)
+            advice = (
+                f"register this namespace's schema under {subject} too, or for copies of an import"
+                f" end the registry's URL with /contexts/{IMPORTED}TOPIC"
+            )
+            raise RegistryRefusal(40403, f"Schema {number} may be that of an imported topic: {advice}")
+        schema = schema if _is_same(schema, meant) else None
+        imports = [each for each in imports if _is_same(each.by_id(number), meant)]
     return await _first_readable(request, [schema] if schema else [], imports, number)
+
+
+def _has_version_in(index: SubjectIndex, schema: StoredSchema, subject: str) -> bool:
+    return any(split_subject(use.subject)[1] == subject for use in index.uses(schema))
+
+
+def _is_same(one: StoredSchema | None, other: StoredSchema | None) -> bool:
+    return one is not None and other is not None and one.digest == other.digest
 
 
 async def _find_by_guid(request: RegistryRequest) -> tuple[SubjectIndex, StoredSchema]:

@@ -314,7 +314,7 @@ def test_every_way_to_read_a_mirror_is_masked_also_after_its_bridge_is_deleted(s
 def test_bridge_receives_all_masks_and_schemas_even_if_they_span_several_responses(source, target):
     big, mirror = make_tenant(source, "big"), make_tenant(target, "big")
     with big.admin() as giver, RegistryHttp(source, big.account()) as registry:
-        assert registry.register("shared", record({"name": "a", "type": "string", "doc": "x" * 450_000})) == 1
+        assert registry.register("shared", record({"name": "a", "type": "string", "doc": "x" * 450_000})) > 0
         topics = [new_topic(big.connection(), b"one") for _ in range(40)]
         config = {"action": "warn", "subjects": ["shared"]}
         put_rules(giver, {"name": "valid", "topics": ["*"], "type": "Validate", "config": config})

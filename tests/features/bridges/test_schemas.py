@@ -17,6 +17,7 @@ from confluent_kafka.schema_registry import (
 from confluent_kafka.schema_registry.avro import AvroDeserializer, AvroSerializer
 from confluent_kafka.serialization import MessageField, SerializationContext
 
+from rivven.cluster.metadata.registry.subjects import NAMESPACE_IDS
 from rivven.features.bridges.serving.schemas import SCHEMAS_KEY, SUBJECT_KEY
 from tests.conformance import wire
 from tests.conformance.client import Client
@@ -33,6 +34,7 @@ pytestmark = pytest.mark.slow
 BY_RECORD = {"subject.name.strategy": record_subject_name_strategy}
 BY_TOPIC_AND_RECORD = {"subject.name.strategy": topic_record_subject_name_strategy}
 IN_HEADER = {"schema.id.serializer": header_schema_id_serializer}
+FIRST = NAMESPACE_IDS.start
 
 
 @pytest.fixture(scope="module")
@@ -49,6 +51,16 @@ def target(tmp_path_factory):
 
 def namespace_at(broker, tenant):
     return Site(broker, make_tenant(broker, tenant).account())
+
+
+def start_ids_at(first, *registries):
+    """Gives namespaces the same ids, as if they had bridged before. Left alone, each has its own."""
+    for registry in registries:
+        assert registry.ask("PUT", "/schemas/max-id", {"maxId": first - 1}) == {"maxId": first - 1}
+
+
+def naming(*ids):
+    return [b"\0" + each.to_bytes(4) + b"\2a" for each in ids]
 
 
 def write(site, topic, schema, value, **settings):
@@ -158,11 +170,12 @@ def test_bridge_names_the_schemas_that_it_cannot_copy_and_reserves_their_ids(sou
     here, there = namespace_at(source, "busy"), namespace_at(target, "busy")
     with RegistryHttp(source, here.account) as theirs, RegistryHttp(target, there.account) as ours:
         here.create("events")
-        assert ours.register("local-value", '"int"') == 1
+        assert ours.import_schema("local-value", '"int"', 1)["id"] == 1
+        theirs.import_schema("shop.Paid", record("order", name="shop.Paid"), 1)
         write(here, "events", record("order", name="shop.Paid"), {"order": "7"}, **BY_RECORD)
-        outside = theirs.register("outside-value", '"string"')
+        outside = theirs.import_schema("outside-value", '"string"', 2)["id"]
         # The second id is from a registry that the source knows nothing of, as with Apache Kafka.
-        assert not here.produce("events", [b"\0" + each.to_bytes(4) + b"\2a" for each in (outside, 900)])
+        assert not here.produce("events", naming(outside, 900))
         there.bridge("busy", here, ["events"], into="busy/prod")
         there.caught_up("busy")
         target.restart()
@@ -171,17 +184,18 @@ def test_bridge_names_the_schemas_that_it_cannot_copy_and_reserves_their_ids(sou
             said = there.rivven("bridge", *words, "busy")
             assert "shop.Paid" in said and "schema id 1 is another" in said and f"({outside}, 900)" in said
     with RegistryHttp(target, there.account) as ours:
-        assert ours.register("events-value", '"long"') == 901
+        assert ours.ask("PUT", "/schemas/max-id", {"maxId": 1}) == {"maxId": 900}
 
 
 def test_bridge_names_an_id_that_the_source_keeps_back_and_the_target_has_given_out(source, target):
     here, there = namespace_at(source, "clash"), namespace_at(target, "clash")
     with RegistryHttp(source, here.account) as theirs, RegistryHttp(target, there.account) as ours:
-        assert theirs.register("outside-value", '"string"') == ours.register("local-value", '"int"') == 1
+        start_ids_at(FIRST, theirs, ours)
+        assert theirs.register("outside-value", '"string"') == ours.register("local-value", '"int"') == FIRST
     here.create("letters")
-    assert not here.produce("letters", [b"\0\0\0\0\1\2a"])
+    assert not here.produce("letters", naming(FIRST))
     there.bridge("clash", here, ["letters"], into="clash/prod")
-    status = there.until_status("clash", lambda status: "schemas here (1)" in str(status["losses"]))
+    status = there.until_status("clash", lambda status: f"schemas here ({FIRST})" in str(status["losses"]))
     assert ("schema", "letters") in [(each["kind"], each["name"]) for each in status["losses"]]
 
 
@@ -190,6 +204,8 @@ def test_bridge_takes_over_a_deleted_id_once_no_other_topic_may_hold_it(source, 
         there.until_status("both", lambda status: status["topic_problems"].get("bills", "").endswith(text))
 
     here, there = namespace_at(source, "both"), namespace_at(target, "both")
+    with RegistryHttp(source, here.account) as theirs, RegistryHttp(target, there.account) as ours:
+        start_ids_at(FIRST, theirs, ours)
     here.create("bills")
     write(here, "bills", record("sum"), {"sum": "7"})
     write(here, "bills", record("sum", name="shop.Paid"), {"sum": "8"}, **BY_RECORD)
@@ -199,7 +215,7 @@ def test_bridge_takes_over_a_deleted_id_once_no_other_topic_may_hold_it(source, 
         there, {"name": "cards", "topics": ["cards"], "type": "MaskField", "config": {"fields": ["card"]}}
     )
     with RegistryHttp(target, there.account) as ours:
-        assert [ours.register("local-value", '"int"'), ours.register("shop.Own", '"long"')] == [1, 2]
+        assert ours.register("local-value", '"int"') == ours.register("shop.Own", '"long"') - 1 == FIRST
         there.bridge("both", here, ["bills"], into="both/prod")
         waits_for("permanently")
         for subject in ("local-value", "shop.Own"):
@@ -215,18 +231,19 @@ def test_bridge_takes_over_a_deleted_id_once_no_other_topic_may_hold_it(source, 
 def test_import_confirms_the_ids_that_it_copies_or_finds_equal(source, target, tmp_path):
     here, there = namespace_at(source, "equal"), namespace_at(target, "equal")
     with RegistryHttp(source, here.account) as theirs, RegistryHttp(target, there.account) as ours:
-        assert theirs.register("outside-value", '"string"') == ours.register("outside-value", '"string"') == 1
-        assert theirs.register("further-value", '"int"') == 2
-        assert theirs.register("letters-value", '"long"') == 3
+        first = theirs.register("outside-value", '"string"')
+        assert ours.register("outside-value", '"string"') == first  # The namespaces have the same name.
+        assert theirs.register("further-value", '"int"') == first + 1
+        assert theirs.register("letters-value", '"long"') == first + 2
     here.create("letters")
-    assert not here.produce("letters", [b"\0" + each.to_bytes(4) + b"\2a" for each in (1, 2, 3)])
+    assert not here.produce("letters", naming(first, first + 1, first + 2))
     there.bridge("equal", here, ["letters"], into="equal/prod")
 
     def schema_losses(status):
         return " ".join(each["reason"] for each in status["losses"] if each["kind"] == "schema")
 
-    status = there.until_status("equal", lambda status: "schemas here (1)" in schema_losses(status))
-    assert "lacks (2)" in schema_losses(status)
+    status = there.until_status("equal", lambda status: f"schemas here ({first})" in schema_losses(status))
+    assert f"lacks ({first + 1})" in schema_losses(status)
     (password := tmp_path / "password").write_text(here.account.password)
     password.chmod(0o600)
     words = ["schema", "import", "--from", f"{source.admin_url()}/registry", "--from-ca", source.pki.ca]
@@ -256,6 +273,8 @@ def test_single_node_with_a_bridge_can_go_back_to_a_release(source, tmp_path, co
 def test_cluster_copies_schemas_first_and_finds_ids_on_every_leader(source, tmp_path):
     here = namespace_at(source, "wide")
     here.create("events", 3)
+    with RegistryHttp(source, here.account) as theirs:
+        theirs.import_schema("shop.Paid", record("order", name="shop.Paid"), 1)
     write(here, "events", record("order", name="shop.Paid"), {"order": "seven"}, **BY_RECORD)
     for index in range(3):
         assert not here.produce("events", [b"\0" + (901 + index).to_bytes(4) + b"\2a"], index)

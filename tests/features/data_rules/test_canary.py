@@ -33,6 +33,7 @@ from tests.features.data_rules.canary import (
 from tests.shipped import on_disk, trail
 from tests.shipped.broker import ShippedBroker
 from tests.shipped.connection import Account
+from tests.shipped.registry import RegistryHttp, record
 from tests.shipped.tenants import admin_of, make_tenant
 from tests.shipped.waiting import until
 
@@ -355,9 +356,10 @@ def test_only_a_holder_of_unmask_can_export_a_topic_with_its_masks_lifted(w, sha
 def test_masks_on_an_imported_topic_resolve_schema_ids_in_the_exporters_registry(w, shared):
     topic = shared.owner.create_topic(fresh("tagged"))
     alias = shared.share(topic)
-    with web(w.broker, shared.acme.account()) as acme, web(w.broker, shared.zeta.account()) as zeta:
+    with web(w.broker, shared.acme.account()) as acme:
         prefix = register(acme, f"{topic}-value", tags=["PCI"])
-        assert register(zeta, "own-value") == prefix
+    with RegistryHttp(w.broker, shared.zeta.account()) as zeta:
+        assert zeta.import_schema("own-value", record("shop", "card"), int.from_bytes(prefix))["id"]
     shared.owner.produced(topic, avro(prefix))
     assert shared.reader.values(alias) == [avro(prefix, b"****")]
 

@@ -126,15 +126,16 @@ def test_new_id_is_unique_across_the_contexts_of_one_namespace(broker, http):
                 assert AvroDeserializer(client)(payload, value_of(topic)) == order
         return int.from_bytes(payload[1:5])
 
-    assert [write("", "a"), write("/contexts/.staging", "b"), write("", "c")] == [1, 2, 1]
+    first = write("", "a")
+    assert [write("/contexts/.staging", "b"), write("", "c")] == [first + 1, first]
     with RegistryHttp(broker, account) as own:
         for permanent in (False, True):
             assert own.ask("DELETE", "/subjects/:.staging:b-value", permanent=permanent) == [1]
-        assert own.register("after-deletion", '"int"') == 3
-        own.import_schema(":.eu:imported", '"long"', 40)
-        assert write("/contexts/.us", "d") == 41
-        own.ask("PUT", "/contexts/.eu/schemas/max-id", {"maxId": 90})
-        assert own.register("after-reservation", '"float"') == 91
+        assert own.register("after-deletion", '"int"') == first + 2
+        own.import_schema(":.eu:imported", '"long"', first + 40)
+        assert write("/contexts/.us", "d") == first + 41
+        own.ask("PUT", "/contexts/.eu/schemas/max-id", {"maxId": first + 90})
+        assert own.register("after-reservation", '"float"') == first + 91
 
 
 def test_only_an_import_hides_masked_copies_and_it_names_each_topic(broker, kafka, http, analyst):

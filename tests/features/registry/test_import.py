@@ -21,7 +21,7 @@ from rivven_client.profile import Profile
 from tests.shipped.broker import ShippedBroker
 from tests.shipped.cluster import ShippedCluster
 from tests.shipped.command import execute
-from tests.shipped.registry import confluent_client
+from tests.shipped.registry import RegistryHttp, confluent_client
 from tests.shipped.tenants import make_tenant, rivven_as
 
 pytestmark = pytest.mark.slow
@@ -169,15 +169,17 @@ def test_schema_import_reserves_deleted_ids_and_copies_or_names_every_setting(ol
         theirs.setting("config", each) for each in settings
     ]
     assert ours.version("people-value", 1)["subject"] == "users-value"
-    for context, following in (("", 5), (":.eu:", 6)):
+    first = theirs.version("users-value", 1)["id"]
+    for context, following in (("", first + 4), (":.eu:", first + 5)):
         assert ours.register(f"{context}fresh", {"schema": '"long"'})["id"] == following
 
 
 def test_schema_import_leaves_a_conflicting_target_registry_unchanged(old):
     account = make_tenant(old, "busy").account()
     registry = registry_of(old, account)
-    for kind in "int", "float", "double":
-        registry.register(f"own-{kind}", {"schema": f'"{kind}"'})
+    with RegistryHttp(old, account) as http:
+        for number, kind in enumerate(("int", "float", "double"), 1):
+            http.import_schema(f"own-{kind}", f'"{kind}"', number)
     registry.change_setting("config", "users-value", {"compatibility": "NONE"})
     registry.change_setting("mode", ":.eu:", {"mode": "READONLY"})
     before = contents(registry)

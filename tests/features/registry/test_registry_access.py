@@ -12,6 +12,7 @@ from confluent_kafka.serialization import MessageField, SerializationContext
 
 from rivven import __version__
 from rivven.api.cluster_ids import is_id_of_cluster
+from rivven.cluster.metadata.registry.subjects import NAMESPACE_IDS
 from rivven.features.registry.route_table import ROUTES
 from tests.conformance.client import fresh
 from tests.shipped.broker import ShippedBroker
@@ -194,8 +195,11 @@ def test_registering_a_schema_opens_no_file_and_no_url(http, tmp_path):
 
 
 def every_answer(http):
-    """The answers of all routes, from a registry that gets one schema first."""
-    http.register("orders-value", record("id"))
+    """The answers of all routes, from a registry that gets one schema first.
+
+    Its id is given, because a new one depends on the namespace's name.
+    """
+    http.import_schema("orders-value", record("id"), 1)
     values = {"subject": "orders-value", "version": "1", "id": "1", "resource": "r", "space": "-"}
     values["context"] = ".secret"
     values["guid"] = http.read("/schemas/ids/1")["guid"]
@@ -230,30 +234,31 @@ def test_tenant_schema_quota_covers_all_its_namespaces(broker):
         RegistryHttp(broker, tenant.account()) as prod,
         RegistryHttp(broker, tenant.account(None)) as default,
     ):
-        assert prod.register("s", large) == 1
+        assert prod.register("s", large) in NAMESPACE_IDS
         assert default.register("s", large) == "E42209"
         assert "schema_bytes" in default.message
         for permanent in (False, True):
             prod.ask("DELETE", "/subjects/s", permanent=permanent)
-        assert default.register("s", large) == 1
+        assert default.register("s", large) in NAMESPACE_IDS
 
 
 def test_imported_topic_is_decoded_with_the_exporting_tenants_schemas_although_schema_ids_collide(broker):
     acme, zeta = make_tenant(broker, "acme"), make_tenant(broker, "zeta")
     value = {"to": {"city": "Bonn"}}
-    with confluent_client(broker, acme.account()) as client:
-        client.register_schema("address", Schema(record("city", name="Address"), "AVRO"))
+    with confluent_client(broker, acme.account()) as client, RegistryHttp(broker, acme.account()) as http:
+        http.import_schema("address", record("city", name="Address"), 1)
         references = [SchemaReference("Address", "address", 1)]
         schema = Schema(record({"name": "to", "type": "Address"}), "AVRO", references)
+        http.import_schema("orders-value", schema.schema_str, 2, references=[references[0].to_dict()])
         payload = AvroSerializer(client, schema)(value, SerializationContext("orders", MessageField.VALUE))
-        assert client.register_schema("secret-value", Schema(record("pin"), "AVRO")) == 3
+        assert http.import_schema("secret-value", record("pin"), 3)["id"] == 3
         guid = client.get_latest_version("orders-value").guid
     with acme.admin() as exporter, zeta.admin() as importer, RegistryHttp(broker, zeta.account()) as http:
         exporter.create_topic("orders")
         exporter.export_topic("orders", to="zeta/prod")
         importer.import_topic("acme/prod/orders", alias="theirs")
         assert "Address" in http.read("/schemas/ids/2")["schema"]
-        assert [http.register(name, record(name)) for name in ("one", "two")] == [1, 2]
+        assert http.import_schema("two", record("two"), 2)["id"] == 2
         with confluent_client(broker, zeta.account()) as client:
             assert (
                 AvroDeserializer(client)(payload, SerializationContext("theirs", MessageField.VALUE)) == value

@@ -77,7 +77,7 @@ class IdResolver:
 
     def with_guid(self, guid: bytes) -> list[StoredSchema]:
         """Returns the copies of one schema in all contexts, first those that are meant for the topic."""
-        return sorted(self._index.with_guid(guid), key=lambda schema: not self._is_own(schema))
+        return sorted(self._index.with_guid(guid), key=lambda schema: not self.is_own(schema))
 
     def resolve(self, schema_id: int, subject: str = "") -> Resolution:
         """Resolves an id. A reader that knows its subject's name passes it, without a context."""
@@ -98,10 +98,10 @@ class IdResolver:
     def _resolve_stored(self, schemas: Sequence[StoredSchema], subject: str) -> Resolution:
         """Resolves an id among the schemas that have it now."""
         exact = [schema for schema in schemas if subject and self._has_subject(schema, subject)]
-        if own := exact or [schema for schema in schemas if self._is_own(schema)]:
+        if own := exact or [schema for schema in schemas if self.is_own(schema)]:
             return self._resolve_own(own)
         if self._contexts:
-            return _resolve_among([schema for schema in schemas if schema.context in self._contexts])
+            return resolve_among([schema for schema in schemas if schema.context in self._contexts])
         return self._resolve_foreign(schemas)
 
     def _resolve_own(self, own: Sequence[StoredSchema]) -> Resolution:
@@ -111,8 +111,8 @@ class IdResolver:
             return Resolution(named[0], _differ(own))
         default = None if self._contexts else self._index.by_id(own[0].id)
         if default is None or _differ(own):
-            return _resolve_among(own)
-        return Resolution(own[0], _differ([*own, default]) and self._is_record_type(default))
+            return resolve_among(own)
+        return Resolution(own[0], _differ([*own, default]) and self.is_record_type(default))
 
     def _resolve_foreign(self, schemas: Sequence[StoredSchema]) -> Resolution:
         """Resolves an id that no subject of the topic has."""
@@ -121,7 +121,7 @@ class IdResolver:
         default = schemas[0]
         rivals = [schema for schema in schemas if schema.digest != default.digest]
         retired = self._retired_rivals(default)
-        if self._is_record_type(default):
+        if self.is_record_type(default):
             was_record_type = any(each.subject and _names_no_topic(each.subject) for each in retired)
             return Resolution(default, was_record_type or any(map(self._has_subject_of_no_topic, rivals)))
         return Resolution(default, bool(rivals or retired))
@@ -137,7 +137,7 @@ class IdResolver:
             found.setdefault(each.id, []).append(each)
         return found
 
-    def _is_own(self, schema: StoredSchema) -> bool:
+    def is_own(self, schema: StoredSchema) -> bool:
         return any(self.counts(use.subject) for use in self._index.uses(schema))
 
     def _is_listed(self, schema: StoredSchema) -> bool:
@@ -149,7 +149,7 @@ class IdResolver:
     def _has_subject_of_no_topic(self, schema: StoredSchema) -> bool:
         return any(_names_no_topic(use.subject) for use in self._index.uses(schema))
 
-    def _is_record_type(self, schema: StoredSchema) -> bool:
+    def is_record_type(self, schema: StoredSchema) -> bool:
         is_part = any(map(self._index.referrers, self._index.uses(schema)))
         return self._has_subject_of_no_topic(schema) and not is_part
 
@@ -162,7 +162,7 @@ def _differ(schemas: Iterable[StoredSchema]) -> bool:
     return len({schema.digest for schema in schemas}) > 1
 
 
-def _resolve_among(schemas: Sequence[StoredSchema]) -> Resolution:
+def resolve_among(schemas: Sequence[StoredSchema]) -> Resolution:
     """Resolves an id among schemas that are equally likely."""
     if _differ(schemas):
         return Resolution(None, True)
