@@ -22,8 +22,8 @@ from rivven.api.admin_api_discovery import (
 from rivven.api.broker_loggers import alter_loggers, describe_loggers
 from rivven.api.changed_defaults import log_affected_topics
 from rivven.api.encryption_check import EncryptionRule
-from rivven.api.feature_hooks import BridgeAdmission, SettingsReview
-from rivven.api.masking import MASKS_RESOURCE, RulesOf, described_masking
+from rivven.api.feature_hooks import BridgeAdmission, RulesOf, SettingsReview
+from rivven.api.masking import MASKS_RESOURCE, described_masking
 from rivven.api.name_filters import matching_names
 from rivven.api.permissions import DENIED, Each, Require
 from rivven.api.realm_security import LiveRealms

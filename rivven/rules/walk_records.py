@@ -259,6 +259,8 @@ class RecordWalker:
         self._skip_number(body)
         self._skip_number(body)
         key_field = self._at
+        if end - key_field == len(self.mark) and body[key_field:end] == self.mark:
+            return  # An import is masked twice, and the owner's masks have left this placeholder.
         key_end = self._field_end(body, end)
         key_start = self._at
         value_field = self._at = max(key_start, key_end)

@@ -360,6 +360,13 @@ def test_import_has_the_exporters_masks_unless_a_holder_of_unmask_exports_withou
         assert zeta.kafka.values(alias) == over_http(zeta, alias) == [expected]
 
 
+def test_importers_mask_covers_its_import_unless_the_reader_may_lift_it(admins):
+    acme, zeta = admins["acme/prod"], admins["zeta/prod"]
+    add_mask(zeta, alias := acme.share(topic := filled(acme, "own"), zeta))
+    assert zeta.new_user(*EVERY_ACL).kafka.values(alias) == [MASKED]
+    assert zeta.kafka.values(alias) == acme.new_user(*EVERY_ACL).kafka.values(topic) == [CLEAR]
+
+
 def test_each_tenant_has_its_own_masks_and_tokens(admins):
     keys = set()
     for admin in admins.values():

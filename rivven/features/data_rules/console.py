@@ -2,16 +2,16 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
 from dataclasses import replace
 from typing import Any
 
+from rivven.api.feature_hooks import RulesOf, TopicDataRules
 from rivven.api.permissions import Permission, Reach
 from rivven.errors import RivvenError
+from rivven.features.data_rules.import_rules import ImportRules
 from rivven.features.data_rules.routes.masks import topic_masks
 from rivven.features.data_rules.rule_validation import is_imported
 from rivven.features.data_rules.start import CONFIGURED_RULE
-from rivven.features.data_rules.topic_rules import TopicRules
 from rivven.features.data_rules.unmatched_mask_warnings import MaskReview
 from rivven.http.admin.access.authz import explainer_for_realm, is_disabled, look_up_member
 from rivven.http.admin.large_responses import JSON
@@ -33,15 +33,16 @@ class RulePages:
     `explainer` evaluates permissions outside of tenants.
     """
 
-    def __init__(
-        self, services: AdminServices, rules_of: Callable[[str], TopicRules | None], explainer: Explainer
-    ) -> None:
+    def __init__(self, services: AdminServices, rules_of: RulesOf, explainer: Explainer) -> None:
         self._services, self._rules_of, self._explainer = services, rules_of, explainer
 
-    def _rules(self, call: AdminRequest) -> tuple[TopicRules | None, bool]:
+    def _rules(self, call: AdminRequest) -> tuple[TopicDataRules | None, bool]:
         """Returns the topic's data rules, and whether it is imported. An exporter's rules are not shown."""
         stored = stored_topic(call, self._services.kafka().topic(call, call.path["topic"]).name)
-        return (None, True) if is_imported(call, stored) else (self._rules_of(stored), False)
+        rules = self._rules_of(stored, call.prefix)
+        if is_imported(call, stored):
+            return rules.of_importer if isinstance(rules, ImportRules) else None, True
+        return rules, False
 
     async def view_as(self, call: AdminRequest, reader: str) -> ReaderView:
         """Let a caller who may read the topic see it as another reader does. The caller gets a scope that

@@ -67,7 +67,7 @@ class RuleDryRun:
         if topic is not None and topic.internal:
             raise Problem(422, "data rules do not apply to the broker's internal topics")
         if is_imported(call, self._stored):
-            return await self._run_on_import()
+            return await self._run_on_import(candidate)
         covering = in_force = image.rules_covering(self._stored)
         inherited = () if topic is None else image.of(Inheritances).of(topic.topic_id).rules
         if candidate is not None:
@@ -96,11 +96,11 @@ class RuleDryRun:
             notes=self._notes,
         )
 
-    async def _run_on_import(self) -> RulesTried:
+    async def _run_on_import(self, candidate: Sequence[DataRule] | None) -> RulesTried:
         """Answers a dry run of data rules for a topic that is imported from another namespace.
 
-        It returns the newest records as the caller fetches them, because every reader of the import sees the
-        same fields masked. The response names no data rule, as the rules belong to the exporting namespace.
+        The caller's fetch applies the exporter's masks, which are the same for every reader here. The
+        response names only this namespace's.
         """
         if self._body.records is not None:
             raise Problem(
@@ -108,15 +108,23 @@ class RuleDryRun:
                 "an imported topic is read-only, so rules can be tried only on its stored records:"
                 " send no sample records",
             )
-        await self._masks_of_reader(())  # Adds a note if the reader may not read the topic at all.
+        call, alias = self._call, self._body.topic
+        in_force = self._kafka.metadata.image.masks_of_importer(call.prefix, self._stored)
+        covering = in_force if candidate is None else TopicCover(candidate).of(alias)
+        rules = self._rules_for(self._stored, covering, call.prefix)
+        masks = await self._masks_of_reader(rules.masks)
         self._notes.append(
-            f"{self._body.topic} is imported, so all readers here get it under the exporter's masks alone"
+            f"{alias} is imported, so the exporter's masks apply first, and then only masks on read from here"
         )
-        records = [
-            TrialRecord(partition=partition, offset=record.offset, seen=_record_info(record))
-            for partition, record in await self._newest_records()
-        ]
-        return RulesTried(rules=[], masked_by=[], records=records, notes=self._notes)
+        here = [replace(rule, topics=(alias,)) for rule in rules.masks]
+        self._notes += await MaskReview(self._kafka, self._workers, call).warnings(here)
+        due = self._unapplied_masks(masks, in_force)
+        return RulesTried(
+            rules=[rule.name for rule in rules.masks],
+            masked_by=[rule.name for rule in masks],
+            records=[await self._run_on_stored(rules, due, *each) for each in await self._newest_records()],
+            notes=self._notes,
+        )
 
     async def _masks_of_reader(self, masks: tuple[DataRule, ...]) -> tuple[DataRule, ...]:
         """Returns the masks that the reader named in `as` may not lift, or all without a reader."""
@@ -139,7 +147,8 @@ class RuleDryRun:
         self, masks: tuple[DataRule, ...], in_force: Sequence[DataRule]
     ) -> tuple[DataRule, ...]:
         """Returns the masks that the caller's own fetch has not applied; a second pass would mask tokens."""
-        own = self._rules_for(self._stored, in_force).masks_for(self._call.access, audited=False)
+        call = self._call
+        own = self._rules_for(self._stored, in_force, call.prefix).masks_for(call.access, audited=False)
         self._notes += [
             f"you may not unmask {each.name}, so the records were masked by it first" for each in own
         ]

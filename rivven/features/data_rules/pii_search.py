@@ -14,6 +14,7 @@ from functools import lru_cache
 
 from msgspec import structs
 
+from rivven.api.feature_hooks import RulesOf
 from rivven.api.offsets import EARLIEST, LATEST
 from rivven.config.data_governance import PiiDetectionConfig
 from rivven.errors import ErrorCode, RivvenError
@@ -122,7 +123,7 @@ class PiiSearch:
     def __init__(
         self,
         kafka: InProcessClient,
-        rules_of: Callable[[str], TopicRules | None],
+        rules_of: RulesOf,
         given: Callable[[str, Sequence[DataRule]], TopicRules],
     ) -> None:
         self._kafka = kafka
@@ -130,16 +131,21 @@ class PiiSearch:
 
     async def scan(self, call: AdminRequest[object, ScanQuery]) -> ScanStep:
         topic = stored_topic(call, call.path["topic"])
-        rules, owned = self._rules_of(topic), call.owns(topic)
+        rules, owned = self._rules_of(topic, call.prefix), call.owns(topic)
         # An importer must not learn which patterns the exporter has.
         configs = [rule.config for rule in rules.on_write] if rules and owned else []
         own = tuple(each for config in configs if isinstance(config, DetectPii) for each in config.patterns)
         step = _ScanStep(self._kafka, call, self._given(topic, [_scanning_rule(own)]))
         after = await step.run(call.query.after)
+        masks = rules and (
+            rules.masks_for(call.access, audited=False)
+            if owned
+            else rules.masks_for_export(None, call.access)
+        )
         return ScanStep(
             records=step.records,
             unread=step.unread,
-            masked=bool(rules and (rules.masks_for(call.access, audited=False) if owned else rules.masks)),
+            masked=bool(masks),
             findings=[
                 StoredPii(field=field, pattern=pattern, severity=severity, count=count)
                 for (field, pattern, severity), count in sorted(step.counts.items())

@@ -14,15 +14,15 @@ A misspelt field masks nothing, and nothing else would show that. The review onl
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Iterator, Sequence
 from itertools import islice
-from typing import Final, NamedTuple
+from typing import Final, NamedTuple, Protocol
 
 from msgspec import msgpack
 
-from rivven.cluster.metadata.data_rules import TopicCover
+from rivven.cluster.metadata.data_rules import TopicCover, as_mask_of_import, masks_on_read
+from rivven.cluster.metadata.registry.index import SubjectIndex
 from rivven.cluster.metadata.registry.records import StoredSchema, in_context, split_subject
-from rivven.cluster.metadata.registry.subjects import Subjects
 from rivven.cluster.metadata.topic_names import RESERVED_TOPICS
 from rivven.core.time_slices import current_time_slice
 from rivven.errors import InvalidRequest, RivvenError
@@ -39,8 +39,6 @@ from rivven.rules.rule import DataRule, MaskField
 from rivven.rules.schema_catalog import id_size, read_schema_id
 from rivven.types import WILDCARD, Operation, ResourceType
 from rivven.workers.pool import WorkerPool
-
-RulesFor = Callable[[str, Sequence[DataRule]], TopicRules]
 
 TOPICS_MAX: Final = 100
 """The most topics that one review compares with their masks. Explicitly named topics come first.
@@ -79,6 +77,12 @@ class _Result(NamedTuple):
     """A warning that the mask withholds or refuses sampled records, with the reason; or ""."""
 
 
+class RulesFor(Protocol):
+    """Applies given rules to a stored topic. With `reader_prefix`, they may be those of its importer."""
+
+    def __call__(self, topic: str, rules: Sequence[DataRule], reader_prefix: str = "", /) -> TopicRules: ...
+
+
 class MaskReview:
     """Checks proposed masks against the topics' schemas and records, and warns of fields that match nothing.
     With `rules_for`, it also warns of records that a mask would withhold. It serves one request.
@@ -108,7 +112,7 @@ class MaskReview:
         deadline = clock() + SECONDS_MAX
         async for some in current_time_slice().slices(enumerate(topics), 50):
             for position, topic in some:
-                covering, reason = cover.of(topic), _ENDED
+                covering, reason = self._covering(cover, topic), _ENDED
                 try:
                     if position < TOPICS_MAX and clock() < deadline:
                         async with asyncio.timeout_at(deadline):
@@ -164,19 +168,30 @@ class MaskReview:
             [name for name in names if not name.endswith(WILDCARD)], 50
         ):
             for name in some:
-                # Keep a topic of this namespace if there is anything to compare its masks with.
-                stored, covering = stored_topic(call, name), cover.of(name)
-                imported = call.translation is not None and stored in call.translation.aliases
+                # Keep a topic if there is anything to compare its masks with.
+                stored, covering = stored_topic(call, name), self._covering(cover, name)
                 known = (
                     stored in image.topics
                     or name in subjects
                     or any(_mask_config(r).subjects for r in covering)
                 )
-                if not covering or imported or name in RESERVED_TOPICS:
+                if not covering or name in RESERVED_TOPICS:
                     continue
                 if (known or has_records) and self._caller_may(Operation.DESCRIBE, name):
                     found.append(name)
         return found
+
+    def _is_imported(self, topic: str) -> bool:
+        return self._view.import_of(f"{topic}-value") is not None
+
+    def _covering(self, cover: TopicCover, topic: str) -> tuple[DataRule, ...]:
+        return tuple(filter(masks_on_read, cover.of(topic))) if self._is_imported(topic) else cover.of(topic)
+
+    def _registry_of(self, topic: str) -> SubjectIndex:
+        """For an import, this has only the exporter's schemas that the caller may see, under the alias."""
+        if self._is_imported(topic) and not self._caller_may(Operation.DESCRIBE, topic):
+            raise InvalidRequest("the topic is not exported to this namespace any more")
+        return self._view.locate(f"{topic}-value")[0]
 
     def _caller_may(self, operation: Operation, topic: str) -> bool:
         return self._call.access.sees(operation, ResourceType.TOPIC, stored_topic(self._call, topic))
@@ -214,15 +229,15 @@ class MaskReview:
         """Whether a mask could withhold records: `tags` accepts only schemas of the rule's subjects, not
         every type in a key schema can be replaced by a token, and a schema may be in doubt.
         """
-        masks = [_mask_config(rule) for rule in rules]
+        masks, registry = [_mask_config(rule) for rule in rules], self._registry_of(topic)
         subjects = [f"{topic}-key", *(each for mask in masks for each in mask.subjects)]
-        typed = any(each.endswith("-key") and self._view.own.ids_of(each) for each in subjects)
+        typed = any(each.endswith("-key") and registry.ids_of(each) for each in subjects)
         tagged = any(mask.tags for mask in masks)
         return self._rules_for is not None and (typed or tagged or self._may_be_in_doubt(subjects, topic))
 
     def _may_be_in_doubt(self, subjects: Sequence[str], topic: str) -> bool:
         """Whether ids can collide between contexts, or a Protobuf message can have moved."""
-        registry = self._view.own
+        registry = self._registry_of(topic)
         later = (
             registry.schema_of(version)
             for subject in (f"{topic}-value", *subjects)
@@ -236,7 +251,7 @@ class MaskReview:
         """Returns a warning for each data rule that withholds or refuses a record. Raises RivvenError."""
         if self._rules_for is None or not records:
             return {}
-        engine = self._rules_for(stored_topic(self._call, topic), rules)
+        engine = self._rules_for(stored_topic(self._call, topic), rules, self._call.prefix)
         batch = bytes(build_batch([each._replace(offset=at) for at, each in enumerate(records)]))
         withheld = (await engine.dry_run_read(engine.masks, batch)).reasons if engine.masks else []
         refused = (await engine.dry_run_write(batch)).refusals if engine.on_write else []
@@ -252,8 +267,9 @@ class MaskReview:
         """Builds the input of the worker job that compares masks with a topic's schemas and records. Also
         returns, for each mask, whether there is a schema of record values to compare it with.
         """
-        registry = self._view.own
-        plan = TopicPlan(0, self._kafka.metadata.image, stored_topic(self._call, topic), tuple(rules), b"")
+        rules = tuple(map(as_mask_of_import, rules) if self._is_imported(topic) else rules)
+        image, registry = self._kafka.metadata.image, self._registry_of(topic)
+        plan = TopicPlan(0, image, self._call.stored(topic), rules, b"", registry)
         comparison, has_schema = Comparison(), []
         # Each mask is compared with all versions of the topic's own subjects and of those that it lists.
         for config in map(_mask_config, rules):
@@ -279,7 +295,7 @@ class MaskReview:
                 comparison.samples.append((engine_id, payload))
                 if schema is not None:
                     others.add(engine_id)
-        await self._add_schemas(comparison, plan, others)
+        await self._add_schemas(comparison, plan, topic, others)
         return comparison, [own or bool(others) for own in has_schema]
 
     async def _compare_in_worker(
@@ -297,18 +313,20 @@ class MaskReview:
             for each in zip(bases, msgpack.decode(answer, type=list[MaskVerdict]), strict=True)
         ]
 
-    async def _add_schemas(self, comparison: Comparison, plan: TopicPlan, others: set[int]) -> None:
+    async def _add_schemas(
+        self, comparison: Comparison, plan: TopicPlan, topic: str, others: set[int]
+    ) -> None:
         """Adds to `comparison` the schemas that masks are compared with: those of the masks' subjects, those
         with the ids `others`, and their other versions and references. Raises RivvenError.
         """
-        registry, size = self._view.own, 0
+        registry, is_imported, size = self._registry_of(topic), self._is_imported(topic), 0
         own = {each for _, ids in comparison.masks for each in ids}
         first, siblings, referenced = sorted(own | others), set(others), set[int]()
 
         async def add(schema_id: int) -> StoredSchema | None:
             nonlocal size
             schema = plan.schema(registry, schema_id)
-            if schema is None or not await self._view.may_read_any(registry.uses(schema)):
+            if schema is None or not (is_imported or await self._view.may_read_any(registry.uses(schema))):
                 return None
             source = registry.source(schema)
             comparison.schemas[schema_id] = (source.type, source.text, source.references), schema.metadata
@@ -336,7 +354,7 @@ class MaskReview:
         comparison.referenced = sorted(referenced & comparison.schemas.keys())
 
 
-def _newest_engine_ids(plan: TopicPlan, registry: Subjects, subjects: Sequence[str]) -> list[int]:
+def _newest_engine_ids(plan: TopicPlan, registry: SubjectIndex, subjects: Sequence[str]) -> list[int]:
     newest = (each for subject in subjects for each in registry.live(in_context("", subject))[-1:])
     return [plan.engine_id(registry, registry.schema_of(version)) for version in newest]
 

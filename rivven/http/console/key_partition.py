@@ -11,12 +11,14 @@ import asyncio
 
 from rivven.api.offsets import EARLIEST, LATEST
 from rivven.cluster.metadata.data_rules import masks_on_read
+from rivven.cluster.metadata.tenants.topic_sharing import export_granting_read
 from rivven.cluster.metadata.topic_state import Topic
 from rivven.errors import RivvenError
 from rivven.http.admin.problem_details import Problem
 from rivven.http.admin.routes import AdminRequest
 from rivven.http.relay.fetch import fetch
 from rivven.http.relay.in_process_client import InProcessClient, partitions_of, stored_topic
+from rivven.protocol.namespaces import realm_of
 from rivven.types import Operation, ResourceType
 from rivven.workers.pool import WorkerPool
 from rivven_shared.key_placement import (
@@ -81,13 +83,19 @@ class _TopicSampler:
         for at in filled[:SAMPLED_PARTITIONS] if may_read else ():
             if now() < deadline:
                 read_whole += await self._sample_partition(at[1], starts[at], ends[at])
-        masks = filter(masks_on_read, kafka.metadata.image.rules_covering(self._stored))
         if filled and may_read:
-            self.is_masked = not all(
-                call.access.sees(Operation.UNMASK, ResourceType.RULE, mask.name) for mask in masks
-            )
+            self.is_masked = self._is_read_masked()
         is_read_whole = len(ends) == self._topic.partitions and read_whole == len(filled)
         evidence.is_complete = is_read_whole and not self.is_masked
+
+    def _is_read_masked(self) -> bool:
+        image, call = self._kafka.metadata.image, self._call
+        masks = tuple(filter(masks_on_read, image.rules_covering(self._stored)))
+        if export := export_granting_read(image, realm_of(call.prefix), self._stored):
+            if any(mask.name not in export.unmask for mask in masks):
+                return True
+            masks = image.masks_of_importer(call.prefix, self._stored)
+        return not all(call.access.sees(Operation.UNMASK, ResourceType.RULE, mask.name) for mask in masks)
 
     async def _sample_partition(self, partition: int, start: int, end: int) -> bool:
         """Adds a partition's oldest and newest records to the evidence. Returns whether those were all."""

@@ -68,7 +68,9 @@ class World(Site):
             membership = SimpleNamespace(controller=1, leased=True)
             self.topology = Topology(1, lambda: plane.image, membership, plane.replicas)
         self.handles, self.sessions = handles_of(plane.replicas), FetchSessions(count(1).__next__)
-        self.handles.rules_of = lambda name: self.rules.get(name) and TopicRules(self.enforcer, name, [CARDS])
+        self.handles.rules_of = lambda name, *_: (
+            self.rules.get(name) and TopicRules(self.enforcer, name, [CARDS])
+        )
         self.handler = FetchHandler(self.handles, self.sessions, Ample(), 1 << 30, Metrics(), self.topology)
 
     def authorize(self, _subject, actions):

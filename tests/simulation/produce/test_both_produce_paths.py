@@ -80,7 +80,9 @@ class Broker(World):
         handles = self.handles
         handles.throttling, handles.workers, handles.clustered = throttling, AtOnce(), bool(self.topology)
         handles.produced = self.metrics.produced
-        handles.rules_of = lambda name: self.rules.get(name) and TopicRules(self.enforcer, name, [ONLY_JSON])
+        handles.rules_of = lambda name, *_: (
+            self.rules.get(name) and TopicRules(self.enforcer, name, [ONLY_JSON])
+        )
         writes = ProduceHandler(handles, self.tasks, self.topology)
         prepare = partial(prepare_produce, writes)
         rows = [Row(m.ProduceRequest, Reach.DATA, PRODUCE_RULES, start=writes.start, prepare=prepare)]

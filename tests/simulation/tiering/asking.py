@@ -25,7 +25,7 @@ def handle_of(world, copy):
     unmetered = SimpleNamespace(meter_of=lambda _: None)
     replicas = world.up[world.row(copy.index).leader].replicas
     handles = TopicHandles(
-        replicas, None, unmetered, None, RecordLimits(), clustered=True, rules_of=lambda _topic: None
+        replicas, None, unmetered, None, RecordLimits(), clustered=True, rules_of=lambda *_: None
     )
     return TopicHandle(handles, None, copy.topic_name, 0, None)
 

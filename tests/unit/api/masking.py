@@ -38,7 +38,9 @@ class Site(Fetched):
             Reports(SimpleNamespace(event=self.events.append), Metrics(), self.plane.clock),
         )
         self.handles = self.handler.handles
-        self.handles.rules_of = lambda name: self.rules.get(name) and TopicRules(self.enforcer, name, [CARDS])
+        self.handles.rules_of = lambda name, *_: (
+            self.rules.get(name) and TopicRules(self.enforcer, name, [CARDS])
+        )
 
     def authorize(self, _subject, actions):
         allowed = [self.unmasks or action.operation is not Operation.UNMASK for action in actions]

@@ -42,7 +42,7 @@ def handles_of(
     if throttling is None:
         throttling = Throttling(Quotas(lambda: (1, {}), RequestRates()), SystemClock(), Metrics(), len)
     return TopicHandles(
-        replicas, workers, throttling, produced, limits, clustered=clustered, rules_of=lambda _topic: None
+        replicas, workers, throttling, produced, limits, clustered=clustered, rules_of=lambda *_: None
     )
 
 

@@ -34,7 +34,9 @@ def cover(node, config, workers=None):
     enforcer = Enforcer(
         SimpleNamespace(image=MetadataImage()), workers, None, Reports(None, Metrics(), node.plane.clock)
     )
-    node.handles.rules_of = lambda topic: TopicRules(enforcer, topic, [DataRule("r", ("t",), config)])
+    node.handles.rules_of = lambda topic, _reader: TopicRules(
+        enforcer, topic, [DataRule("r", ("t",), config)]
+    )
 
 
 async def test_produce_makes_no_data_rule_call_when_there_is_no_rule_on_write(nodes):  # noqa: F811

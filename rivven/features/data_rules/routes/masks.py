@@ -6,7 +6,7 @@ from collections.abc import Awaitable, Callable, Sequence
 
 from pydantic import BaseModel, Field
 
-from rivven.api.feature_hooks import TopicDataRules
+from rivven.api.feature_hooks import RulesOf
 from rivven.api.permissions import Permission, Reach
 from rivven.cluster.metadata.data_rules import DataRules, TopicCover
 from rivven.cluster.metadata.erasure_lookup import may_be_listed
@@ -34,7 +34,9 @@ class MaskedColumns(BaseModel):
 
 
 class TopicMasks(BaseModel):
-    on_read: bool = Field(description="The caller reads it masked. For an import: it has a mask.")
+    on_read: bool = Field(
+        description="The caller reads it masked. For an import, any mask of its owner counts."
+    )
     keys_on_read: bool = Field(description="One of those masks turns keys into tokens.")
     on_write: bool = Field(description="A mask changes records before they are stored.")
     on_detection: bool = Field(description="Personal data that is detected is stored masked.")
@@ -106,7 +108,7 @@ def _find_write_mask_removal(image: MetadataImage, topic: str) -> int | None:
 
 async def topic_masks(
     services: AdminServices,
-    rules_of: Callable[[str], TopicDataRules | None],
+    rules_of: RulesOf,
     call: AdminRequest,
     name: str,
     with_columns: bool = False,
@@ -115,12 +117,15 @@ async def topic_masks(
     checked that the caller has Read on the topic.
     """
     topic, metadata = call.stored_topic(name), services.metadata
-    rules, found = rules_of(topic), metadata.image.topics.get(topic)
+    rules, found = rules_of(topic, call.prefix), metadata.image.topics.get(topic)
     configs = [rule.config for rule in rules.on_write] if rules else []
     actions = [action.type for each in configs if isinstance(each, DetectPii) for action in each.actions]
     on_read, columns = None, None
     if rules:
-        on_read = rules.masks_for(call.access, audited=False) if call.owns(topic) else rules.masks
+        if call.owns(topic):
+            on_read = rules.masks_for(call.access, audited=False)
+        else:
+            on_read = rules.masks_for_export(None, call.access)
         if with_columns:
             columns = await _masked_columns(services, call, (*on_read, *rules.on_write), "mask" in actions)
     return TopicMasks(
@@ -141,7 +146,7 @@ async def topic_masks(
 
 def routes(
     services: AdminServices,
-    rules_of: Callable[[str], TopicDataRules | None],
+    rules_of: RulesOf,
     identify_key_form: Callable[[str], Awaitable[tuple[str, str]]],
 ) -> list[AnyRoute]:
     async def masks(call: AdminRequest[object, MasksQuery]) -> TopicMasks:

@@ -206,15 +206,14 @@ class NeedSurvey:
 
     def _needs_of_masks(self, surveyed: _SurveyedRealm) -> Iterator[FoundNeed]:
         """Only a fetch that has records asks to lift a mask, so a quiet topic shows no use of that."""
-        for name in list(self._image.topics):
-            if prefix_of(name) != surveyed.prefix:
-                continue
-            for rule in self._image.rules_covering(name):
+        own = [
+            strip_namespace_prefix(name) for name in self._image.topics if prefix_of(name) == surveyed.prefix
+        ]
+        for name in (*own, *self._image.translation_for(surveyed.prefix).aliases.values()):
+            for rule in self._image.rules_covering(surveyed.prefix + name):
                 if masks_on_read(rule):
                     lift = _grants_on_resource(ResourceType.RULE, rule.name, Operation.UNMASK)
-                    read = _grants_on_resource(
-                        ResourceType.TOPIC, strip_namespace_prefix(name), Operation.READ
-                    )
+                    read = _grants_on_resource(ResourceType.TOPIC, name, Operation.READ)
                     yield FoundNeed("mask", surveyed.namespace, rights=(*lift, *read))
 
     def _needs_of_token_owners(self) -> Iterator[FoundNeed]:

@@ -122,10 +122,10 @@ NO_GUARDS = {
     "if not self._translation.owns(name)": "It is part of the wall of the root.",
     "translation is not None and not translation.owns(stored)": "It picks a cache entry for an import.",
     "filter(context.names.owns, ": "It keeps imports out of the used bytes. The listing has its own guard.",
-    "owned = self._rules_of(topic), call.owns(topic)": "It tells a scan that it reads an import.",
-    "if call.owns(topic) else rules.masks": "It tells the route about masks that the topic is an import.",
+    "(topic, call.prefix), call.owns(topic)": "It tells a scan that it reads an import.",
+    "if call.owns(topic):": "It tells the route about masks that the topic is an import.",
     "if call.owns(stored := call.stored_topic(": "It gives an import no `key_form`, which is opaque anyway.",
-    "if call.owns(self._stored):": "It tells a cache that it is an import. Its fetch is masked either way.",
+    "is_own := call.owns(": "It tells a cache that it is an import. Its fetch is masked either way.",
     "not context.names.owns(stored)": "It tells a bridge that it reads an import, which it may not copy.",
     "if names.owns(stored.name):": "It picks the masks that a read compares. Its fetch is masked either way.",
     "not names.owns(name)": "It tells a topic handle that it reads an import.",
@@ -136,7 +136,7 @@ NO_GUARDS = {
     "filter(names.owns, groups)": "It keeps tenants' groups out of what a bridge of the root may miss.",
     "context.call.owns(group) and ": "It keeps tenants out of the gauge. The wall is asked about a reader.",
     "call.owns(wait.group_id)": "It keeps tenants out of the gauge. The wall is asked about a reader.",
-    "own = stored in topics and call.owns(stored)": "It spares an importer a false warning about its alias.",
+    "cover.of(topic) if call.owns(stored)": "It spares an importer a false warning about its alias.",
 }
 """Lines that ask about an owner, but that no isolation depends on alone."""
 

@@ -6,7 +6,7 @@ import { count } from "../format.js";
 import { masksOf, onRead, spelledPath } from "../masked.js";
 import { spelled } from "./rules.js";
 
-const IMPORTED = "This topic is imported. All readers here get it under the exporter's rules, which only the exporter sees.";
+const IMPORTED = "This topic is imported. All readers here get it under the exporter's rules, which only the exporter sees. This namespace's masks on read apply after those.";
 
 // Null without the right. The console does not ask then, because that would leave a denial in the audit trail.
 export const loadRules = async (page, { name }) => (page.me.may.includes("DESCRIBE") ? get(path`/topics/${name}/rules`).catch(nullOn(403)) : null);
@@ -24,15 +24,16 @@ function hidden(masks, most) {
   return [paths.slice(0, most).map((text) => [h("mark", {}, code(text)), ", "]), rest.join(", ")];
 }
 
+const imported = (rules) => rules.imported && notice("", IMPORTED);
 const unlisted = (rules) => rules?.problem && notice("warn", `The masked fields cannot be listed: ${rules.problem}.`);
 
 // One line about the masks on read. A reader who may not see the rules learns only whether it is masked.
 export async function maskSummary(topic, rules) {
-  if (rules?.imported) return notice("", IMPORTED);
   if (!rules) return topic.may.includes("READ") && (await get(path`/v1/topics/${topic.name}/masks`)).on_read && notice("", "Masks on this topic may hide data from you.");
   const masks = masksOf(rules);
   const part = (title, some) => some.length > 0 && [h("strong", {}, title), " ", hidden(some, 8), ". "];
-  return masks.length > 0 && [unlisted(rules), notice("",
+  if (!masks.length) return imported(rules);
+  return [imported(rules), unlisted(rules), notice("",
     part("Masked for others:", masks.filter((rule) => !rule.masks_caller)),
     part("Masked for you too:", masks.filter((rule) => rule.masks_caller)),
     link("See the rules", "topic", { name: topic.name, tab: "rules" }))];
@@ -44,8 +45,8 @@ function audience(rule) {
 }
 
 export default function topicRules(rules) {
-  if (rules.imported) return notice("", IMPORTED);
-  return [unlisted(rules), table([
+  if (rules.imported && !rules.items.length) return imported(rules);
+  return [imported(rules), unlisted(rules), table([
     ["Rule", ({ name }) => name],
     ["Type", ({ type }) => badge(type, "accent"), "short"],
     ["Applies to", audience],
