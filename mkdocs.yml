@@ -90,6 +90,7 @@ nav:
       - operate/speed.md
       - operate/regions.md
       - operate/bridges.md
+      - operate/fail-over.md
       - operate/tiered-storage.md
       - operate/backup.md
       - operate/repair.md
