@@ -105,6 +105,10 @@ class AuditEvent:
     """Whether this change takes access away, and is made although its user's fair share is used up."""
     may_grant: bool = False
     """Whether this spared change may also have given access, so that it must never be counted."""
+    first_access: bool = False
+    """Whether this is a principal's first read or write of a topic. Such events have their own room in every
+    limit, so that the principal's other events cannot crowd them out.
+    """
 
 
 class Decided(Protocol):

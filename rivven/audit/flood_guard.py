@@ -7,7 +7,8 @@ whoever causes more than a fair part of the trail is counted coarsely.
 Terms:
 
 - An *account* is one user's events of one kind, such as its denials, its logins, or its reads and writes. So
-  a flood of one kind does not blur the others. For those who have not logged in, the address is the user.
+  a flood of one kind does not blur the others. Its first read or write of each topic is a kind of its own.
+  For those who have not logged in, the address is the user.
 - A *group* is the accounts of one tenant or of the root. Unauthenticated clients, anonymous users, the
   operator, changes and failed changes each form a group of their own, so that many of one sort cannot crowd
   out the rest.
@@ -18,6 +19,7 @@ Terms:
 An account's limit is half of what its group has left of half the room. Each line shrinks the room, so however
 many accounts flood, they approach three quarters of the bound and remove nothing. Beyond that, an account has
 a small floor, and what is repaid. A restart must not renew the floors, so the caller stores the `charges`.
+For an account of first accesses, only the group's other first accesses count as taken.
 
 | with the event, an account holds | its events are |
 |---|---|
@@ -119,6 +121,9 @@ _ANONYMOUS: Final = principal_text(ANONYMOUS)
 _OWN_TYPES: Final = frozenset({AUDIT, LIFECYCLE, USAGE})
 _GRANTS: Final = "grants"
 """Stands for the result in an account of spared changes that may have given access."""
+
+_FIRST_ACCESS: Final = "first access"
+"""Stands for the result in the account of a user's first reads and writes of topics."""
 
 _DATA_ACTIONS: Final = frozenset({"produce", "consume"})
 _VARYING: Final = frozenset(
@@ -224,6 +229,8 @@ class _Group:
     held: dict[Account, int] = field(default_factory=dict)
     """The estimated bytes of audit lines that are charged to each account of the group."""
     total: int = 0
+    of_first_accesses: int = 0
+    """The part of `total` that the accounts of first accesses hold."""
     named: dict[Hashable, _CoarseCount] = field(default_factory=dict)
     unnamed: dict[Hashable, _CoarseCount] = field(default_factory=dict)
     announced: frozenset[Hashable] = frozenset()
@@ -234,6 +241,8 @@ class _Group:
     def add(self, account: Account, size: int) -> None:
         self.held[account] = self.held.get(account, 0) + size
         self.total += size
+        if account[2:3] == (_FIRST_ACCESS,):
+            self.of_first_accesses += size
 
 
 class FloodGuard:
@@ -298,7 +307,7 @@ class FloodGuard:
             return event  # The broker itself has caused it.
         group, account = self._account_of(event)
         held = group.held.get(account, 0) + self._size_of(event)
-        limit = self._account_limit_bytes(group)
+        limit = self._account_limit_bytes(group, first_access=event.first_access)
         if held < limit // 2 or (event.event_type in CHANGES and not event.spared):
             if event.for_report:
                 self._charge_reports(event)
@@ -447,6 +456,8 @@ class FloodGuard:
         kind: Account = ()
         if event.may_grant:
             kind = event.event_type, _GRANTS, True
+        elif event.first_access:
+            kind = event.event_type, _FIRST_ACCESS, True
         elif sort not in (_Sort.CHANGES, _Sort.FAILED_CHANGES):
             kind = event.event_type, event.result, event.action in _DATA_ACTIONS or event.spared
         account = (_principal_or_address(event), *kind)
@@ -459,12 +470,13 @@ class FloodGuard:
         assert self._budget is not None
         return self._budget.bound_bytes * 3 // 4 - self._budget.used_bytes - self._charged
 
-    def _account_limit_bytes(self, group: _Group) -> int:
+    def _account_limit_bytes(self, group: _Group, *, first_access: bool = False) -> int:
         assert self._budget is not None
         bound = self._budget.bound_bytes
         # The floor shrinks with the number of accounts, so that all floors together fit the last quarter.
         floor = min(bound // 128, bound // 32 // (len(self._groups) * (len(group.held) + 1)))
-        return max(floor, (self._free_bytes() // 2 - group.total) // 2)
+        taken = group.of_first_accesses if first_access else group.total
+        return max(floor, (self._free_bytes() // 2 - taken) // 2)
 
     def _charge(self, group: _Group, account: Account, event: AuditEvent) -> None:
         size = self._size_of(event)
@@ -492,8 +504,10 @@ class FloodGuard:
         for key, total in _reduce_equally(totals, self._budget.hourly_bytes).items():
             group = self._groups[key]
             left = _reduce_equally(group.held, group.total - total)
-            group.held = {account: held for account, held in left.items() if held}
-            group.total = sum(group.held.values())
+            group.held, group.total, group.of_first_accesses = {}, 0, 0
+            for account, held in left.items():
+                if held:
+                    group.add(account, held)
             if not group.held and not group.announced:
                 del self._groups[key]
 

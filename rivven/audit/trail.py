@@ -208,6 +208,8 @@ class AuditTrail:
         """The counts of authorisation decisions from ended periods, which become audit events when the queues
         have room.
         """
+        self._deferred = Ledger()
+        """The first accesses that wait among those counts, by their originator."""
         self._scheduled = False
         self._gap: Counter[str] = Counter()
         self._room_waiters: dict[Callable[[], None], None] = {}
@@ -218,13 +220,17 @@ class AuditTrail:
 
     # -- life ------------------------------------------------------------------------------------------------
 
-    async def start(self) -> None:
-        """Open the sinks and continue the chain. Raises what a required sink raised."""
+    async def start(self, before_lines: Callable[[Head], None] = lambda _head: None) -> None:
+        """Open the sinks and continue the chain. Raises what a required sink raised.
+
+        `before_lines` is told where the chain continues, before any line is written.
+        """
         opening = [queue.open() for queue in self.queues]
         found = [await future for queue, future in zip(self.queues, opening, strict=True) if queue.required]
         heads = [opened.head for opened in found if opened.head is not None]
-        self._chain = Chain(max(heads, key=lambda head: head.next_sequence, default=Head()))
-        self._settled = self.head
+        self._settled = max(heads, key=lambda head: head.next_sequence, default=Head())
+        before_lines(self._settled)
+        self._chain = Chain(self._settled)
         for opened in found:
             for event in reversed(opened.events):
                 self._pending.appendleft((event, self._clock.now_ms()))
@@ -299,16 +305,32 @@ class AuditTrail:
         """
         if event.event_type not in self._types:
             return
+        beyond = self._settings.backlog_max * (BEYOND_LIMIT if self._settings.block else 1)
+        if event.first_access and not self._has_room(_backlog_owner(event), beyond) and self._defer(event):
+            return
         if (admitted := self.guard.admit(event)) is None:
             return
         event = admitted
-        beyond = self._settings.backlog_max * (BEYOND_LIMIT if self._settings.block else 1)
         if self._is_dispensable(event) or (
             event.event_type != AUDIT and not self._has_room(_backlog_owner(event), beyond)
         ):
             self._count_dropped(event)
             return
         self._enqueue(event)
+
+    def _defer(self, event: AuditEvent) -> bool:
+        """Lets an event wait until the backlog has room. Returns False if too many are waiting already."""
+        who, deferred = _backlog_owner(event), self._deferred
+        if not allowance(deferred.held(who), deferred.used, self._settings.backlog_max):
+            return False
+
+        def when_due() -> Iterator[AuditEvent]:
+            deferred.add(who, -1)
+            yield event
+
+        deferred.add(who)
+        self._counted.append(when_due())
+        return True
 
     def _has_room(self, who: str, bound: int) -> bool:
         backlog = self._trimmed_backlog()

@@ -4,6 +4,7 @@ from dataclasses import fields, replace
 
 import pytest
 
+from rivven.audit import decision_counts
 from rivven.audit.decision_counts import (
     ALLOWED_BYTES_MAX,
     DENIALS_PER_PERIOD,
@@ -13,7 +14,7 @@ from rivven.audit.decision_counts import (
 )
 from rivven.audit.events import TEXT_CHARS_MAX
 from rivven.rights.authorizer import Decision, Subject
-from rivven.types import ANONYMOUS, Principal
+from rivven.types import ANONYMOUS, Operation, Principal, ResourceType
 from tests.unit.audit.world import ALICE, ALLOW, DENY, WRITE
 
 
@@ -63,7 +64,7 @@ def test_audit_aggregation_truncates_long_resource_names_to_the_logged_length() 
     for end in ("", "a", "b"):
         for _ in range(2):
             decisions.decided(ALICE, WRITE._replace(resource_name=name + end * 30_000), ALLOW)
-    assert all(len(kind.resource_name) <= TEXT_CHARS_MAX for kind in decisions._seen)
+    assert all(len(kind.resource_name) <= TEXT_CHARS_MAX for kind in decisions._seen._recent)
     (count,) = decisions.counts()
     assert (count.resource, count.details["count"]) == (f"topic:{name}", 5), "one was the first use"
 
@@ -164,3 +165,74 @@ def test_audit_rate_limit_lets_one_user_access_twenty_thousand_topics_with_an_ev
     events = [decisions.decided(ALICE, about(f"topic-{number}"), ALLOW) for number in range(20_000)]
     assert None not in events
     assert ALLOWED_BYTES_MAX > 20_000 * LINE_BYTES
+
+
+READ = WRITE._replace(operation=Operation.READ)
+DESCRIBE = WRITE._replace(operation=Operation.DESCRIBE)
+ROOM_LINES = 50
+
+
+@pytest.fixture
+def small_room(monkeypatch) -> Decisions:
+    monkeypatch.setattr(decision_counts, "ALLOWED_BYTES_MAX", ROOM_LINES * LINE_BYTES)
+    return Decisions(each=False)
+
+
+def flood(decisions, action) -> list:
+    """The lines that one principal causes at once with twice as many client ids as it has room for."""
+    subjects = (replace(ALICE, client_id=f"pod-{number}") for number in range(2 * ROOM_LINES))
+    return [event for subject in subjects if (event := decisions.decided(subject, action, ALLOW))]
+
+
+def test_connections_and_requests_that_repeat_a_kind_use_up_no_room(small_room) -> None:
+    for _ in range(10 * ROOM_LINES):
+        small_room.decided(replace(ALICE), DESCRIBE, ALLOW)
+    assert small_room.decided(ALICE, DESCRIBE._replace(resource_name="another"), ALLOW) is not None
+    assert [(event.resource, event.details["count"]) for event in small_room.counts()] == [
+        ("topic:orders", 10 * ROOM_LINES - 1)
+    ]
+
+
+@pytest.mark.parametrize("action", [READ, WRITE])
+def test_first_access_to_a_topic_has_its_line_whatever_else_the_principal_does(small_room, action) -> None:
+    for busy in DESCRIBE, READ, WRITE, READ._replace(resource_type=ResourceType.GROUP):
+        assert len(flood(small_room, busy)) <= ROOM_LINES + 1
+    event = small_room.decided(ALICE, action._replace(resource_name="salaries"), ALLOW)
+    assert (event.resource, event.first_access, event.details["first_use"]) == ("topic:salaries", True, True)
+
+
+def test_requests_for_metadata_leave_each_client_of_a_topic_its_line(small_room) -> None:
+    flood(small_room, DESCRIBE)
+    lines = flood(small_room, READ)
+    assert [event.first_access for event in lines[:3]] == [True, False, False]
+
+
+def test_busy_principal_that_returns_to_a_topic_after_an_hour_is_counted_by_name(small_room) -> None:
+    salaries = READ._replace(resource_name="salaries")
+    small_room.decided(ALICE, salaries, ALLOW)
+    list(small_room.counts())
+    for _ in range(61):
+        small_room.renew()
+    flood(small_room, READ)
+    small_room.decided(ALICE, salaries, ALLOW)
+    assert "topic:salaries" in [event.resource for event in small_room.counts()]
+
+
+def test_allowed_writes_to_invented_topics_cause_a_limited_number_of_lines(small_room) -> None:
+    events = [small_room.decided(ALICE, about(f"made-up-{number}"), ALLOW) for number in range(1_000)]
+    assert ROOM_LINES // 2 < sum(map(bool, events)) <= ROOM_LINES
+    (together,) = small_room.counts()
+    assert (together.resource, together.details["count"]) == ("topic:*", events.count(None))
+
+
+def test_subjects_that_are_never_released_take_bounded_memory_and_are_all_counted(monkeypatch) -> None:
+    monkeypatch.setattr(decision_counts, "SHORTCUTS_MAX", 100)
+    decisions = Decisions(each=False)
+    for number in range(2_000):
+        subject = replace(ALICE)
+        decisions.decided(subject, WRITE, ALLOW)
+        if number < 1_000:
+            assert id(subject) in decisions._by_subject, "a closed connection gives its room back"
+            decisions.release(subject)
+    assert 0 < len(decisions._by_subject) < 20
+    assert total(decisions.counts()) == 1_999

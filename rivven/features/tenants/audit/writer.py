@@ -54,7 +54,10 @@ TOPIC_CONFIGS = {"cleanup.policy": "delete", **Tenant("").trail_limits, "segment
 """The settings of a new audit topic. The controller replaces the retention by the tenant's own limits."""
 
 TENANT_EVENTS_MAX = 5_000
-"""Limit (Admin API): events queued for one tenant's audit trail. Refusal: further events are only counted."""
+"""As many first reads and writes of topics may wait beside the other events.
+
+Limit (Admin API): events queued for one tenant's audit trail. Refusal: further events are only counted.
+"""
 
 ALL_EVENTS_MAX = 50_000
 """The most audit events queued on a node for all tenants; `TENANT_EVENTS_MAX` is the limit for one.
@@ -94,6 +97,8 @@ class _Outbox(TenantChain):
         self.audit_bytes = 0
         """The topic's size and the tenant's bound, from which the guard has its budget."""
         self.first_offset = 0
+        self.first_accesses = 0
+        """How many of the waiting events are first accesses."""
         self.sending: asyncio.Task[None] | None = None
         self.hurry: asyncio.Event | None = None
         """Set to make the task in `sending` write at once, instead of waiting for more events."""
@@ -232,14 +237,16 @@ class TenantTrails:
         self, event: AuditEvent, topic: str, outbox: _Outbox, *, beyond_allowance: bool = False
     ) -> None:
         held = len(outbox.waiting)
+        alike = outbox.first_accesses if event.first_access else held - outbox.first_accesses
         if self._stopping:
             fits = True
         elif "operator" in event.details:
-            fits = held < TENANT_EVENTS_MAX + OPERATOR_EVENTS_MAX
+            fits = alike < TENANT_EVENTS_MAX + OPERATOR_EVENTS_MAX
         else:
-            fits = held < TENANT_EVENTS_MAX and allowance(held, self._waiting, ALL_EVENTS_MAX) > 0
+            fits = alike < TENANT_EVENTS_MAX and allowance(held, self._waiting, ALL_EVENTS_MAX) > 0
         if fits or (beyond_allowance and self._waiting < ALL_EVENTS_MAX):
             outbox.waiting.append((event, self._s.clock.now_ms() if event.at_ms is None else event.at_ms))
+            outbox.first_accesses += event.first_access
             self._waiting += 1
         else:
             outbox.lost += 1
@@ -400,6 +407,8 @@ class TenantTrails:
         before = len(outbox.waiting)
         lines = outbox.next_lines(signer, self._s.clock.now_ms())
         self._waiting -= before - len(outbox.waiting)
+        if outbox.first_accesses:
+            outbox.first_accesses = sum(event.first_access for event, _ in outbox.waiting)
         return lines
 
     async def _measure_topic(self, topic: str, outbox: _Outbox) -> None:
