@@ -349,17 +349,29 @@ def _acl_resource(kind: int, name: str | None) -> str:
         return f"resource-{kind}:{name}"
 
 
+def _acl_details(
+    pattern: int, principal: str | None, host: str | None, operation: int, permission: int
+) -> dict[str, Fact]:
+    return {
+        "pattern": _enum_name(PatternType, pattern),
+        "rule_principal": principal,
+        "host": host,
+        "operation": _enum_name(Operation, operation),
+        "permission": _enum_name(Permission, permission),
+    }
+
+
 def _create_acls_changes(request: m.CreateAclsRequest, _version: int) -> list[Change]:
     return [
         Change(
             _acl_resource(creation.resource_type, creation.resource_name),
-            {
-                "pattern": _enum_name(PatternType, creation.resource_pattern_type),
-                "rule_principal": creation.principal,
-                "host": creation.host,
-                "operation": _enum_name(Operation, creation.operation),
-                "permission": _enum_name(Permission, creation.permission_type),
-            },
+            _acl_details(
+                creation.resource_pattern_type,
+                creation.principal,
+                creation.host,
+                creation.operation,
+                creation.permission_type,
+            ),
         )
         for creation in request.creations
     ]
@@ -369,13 +381,13 @@ def _delete_acls_changes(request: m.DeleteAclsRequest, _version: int) -> list[Ch
     return [
         Change(
             _acl_resource(acl_filter.resource_type_filter, acl_filter.resource_name_filter),
-            {
-                "pattern": _enum_name(PatternType, acl_filter.pattern_type_filter),
-                "rule_principal": acl_filter.principal_filter,
-                "host": acl_filter.host_filter,
-                "operation": _enum_name(Operation, acl_filter.operation),
-                "permission": _enum_name(Permission, acl_filter.permission_type),
-            },
+            _acl_details(
+                acl_filter.pattern_type_filter,
+                acl_filter.principal_filter,
+                acl_filter.host_filter,
+                acl_filter.operation,
+                acl_filter.permission_type,
+            ),
         )
         for acl_filter in request.filters
     ]
@@ -404,7 +416,13 @@ def _delete_acls_outcomes(
             )
         listed = result.matching_acls[: max(0, CHANGES_MAX - len(outcomes))]
         outcomes += [
-            ChangeOutcome(_acl_resource(gone.resource_type, gone.resource_name), int(gone.error_code))
+            ChangeOutcome(
+                _acl_resource(gone.resource_type, gone.resource_name),
+                int(gone.error_code),
+                _acl_details(
+                    gone.pattern_type, gone.principal, gone.host, gone.operation, gone.permission_type
+                ),
+            )
             for gone in listed
         ]
         # One filter can match all ACLs. Those beyond `CHANGES_MAX` are only counted, so they need no name.
