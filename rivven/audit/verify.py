@@ -46,6 +46,7 @@ NOTHING_SIGNED: Final = (
 was rewritten, or the broker crashed very early.
 """
 UNFINISHED: Final = "the line is not finished: a crash, or the end was cut off"
+MISSING_HEAD: Final = "no line has the hash"
 LOST_LINES: Final = "the node found its audit file cut or changed"
 """The beginning of the verification message for lost lines that the audit trail has recorded itself. Access
 reports recognize the message by these words.
@@ -121,7 +122,7 @@ class Verifier:
         self._keys = [] if public_key is None else [_load_key(pem) for pem in public_keys(public_key)]
         self._signer = 0
         """The index in `_keys` of the key that made the latest signature."""
-        self._heads = list(heads)
+        self._heads = dict.fromkeys(heads)
         self._report = AuditReport()
         self._expected: Head | None = None
         self._removed: list[_Removal] = []
@@ -146,9 +147,7 @@ class Verifier:
             self._add_finding("", 0, NOTHING_SIGNED)
         for head in self._heads:
             if head not in report.hashes:
-                self._add_finding(
-                    "", 0, f"no line has the hash {head}: the end was cut off, or the chain was rewritten"
-                )
+                self._add_finding("", 0, missing_head_reason(head))
         return report
 
     def _sort_by_sequence(self, paths: Sequence[str]) -> list[str]:
@@ -265,8 +264,14 @@ class Verifier:
                 _number_or_zero(details, "found_next_sequence"),
                 _number_or_zero(details, "known_sequence"),
             )
-            lost = f"it had {found} lines, and not the line {known} that had been written"
-            self._add_finding(path, number, f"{LOST_LINES} at {line.timestamp}: {lost}")
+            if found <= known:
+                lost = f"it had {found} lines, and not the line {known} that had been written"
+                self._add_finding(path, number, f"{LOST_LINES} at {line.timestamp}: {lost}")
+            else:  # Unlike after a loss, the lines before this one may be false.
+                edited = f"the node found its audit file edited at {line.timestamp}"
+                self._add_finding(
+                    path, number, f"{edited}: it no longer ended with the line {known} as written"
+                )
         elif action == "file_changed":
             self._add_finding(path, number, f"{LOST_LINES} at {line.timestamp}, while it was running")
 
@@ -323,6 +328,10 @@ class Verifier:
     def _add_finding(self, path: str, line: int, reason: str) -> None:
         if len(self._report.findings) < FINDINGS_MAX:
             self._report.findings.append(AuditFinding(path, line, reason))
+
+
+def missing_head_reason(head: str) -> str:
+    return f"{MISSING_HEAD} {head}: the end was cut off, or the chain was rewritten"
 
 
 def _number_or_zero(details: dict[str, Any], name: str) -> int:

@@ -8,6 +8,7 @@ import pytest
 from rivven.audit.chain import Chain, Head
 from rivven.audit.cluster_trail_list import ListedTrail, parse_listed_trail
 from rivven.audit.events import AuditEvent
+from rivven.audit.signing import load_signer, new_secret
 from rivven_cli.audit import follow as audit_follow
 from rivven_cli.main import run
 
@@ -15,14 +16,16 @@ from rivven_cli.main import run
 class Trail:
     def __init__(self, directory, *seconds):
         directory.mkdir(parents=True)
+        self.signer = load_signer(new_secret())
         self.directory, self.log, self.chain = directory, directory / "audit.log", Chain(Head())
         self.add(*seconds)
+        self.log.with_name("signing.pub").write_bytes(self.signer.public_pem)
 
     def add(self, *seconds):
         with self.log.open("ab") as file:
             for second in seconds:
-                event = AuditEvent("acl_change", "create", f"topic:{second}")
-                file.write(self.chain.append(event, second * 1000).data + b"\n")
+                event = AuditEvent("acl_change", "create", f"topic:{second}", signed=True)
+                file.write(self.chain.append(event, second * 1000, self.signer.sign).data + b"\n")
 
 
 @pytest.fixture
@@ -83,6 +86,45 @@ def test_audit_verify_checks_each_nodes_chain_separately(trails, audit):
     trails[1].log.write_bytes(trails[1].log.read_bytes().replace(b"topic:3", b"topic:7"))
     assert verdicts(code=7) == [True, False]
     assert "was changed" in audit("verify", *(trail.directory for trail in trails), code=7).out
+
+
+def test_audit_verify_without_a_key_calls_no_trail_intact(trails, audit):
+    one, two = (trail.directory for trail in trails)
+    key = (one / "signing.pub").rename(one.parent / "kept.pub")
+    said = audit("verify", one, code=10)
+    assert said.out.split()[:3] == ["intact:", "not", "checked"] and "--key" in said.err
+    both = json.loads(audit("verify", one, two, "-o", "json", code=10).out)
+    assert [both["intact"], *(trail["intact"] for trail in both["trails"])] == [None, None, True]
+    audit("report", one, code=10)
+    audit("verify", one, "--key", key)
+
+    trails[0].log.write_bytes(trails[0].log.read_bytes().replace(b"topic:4", b"topic:7"))
+    assert json.loads(audit("verify", one, "-o", "json", code=7).out)["intact"] is False
+
+
+@pytest.mark.parametrize("command", ["verify", "report"])
+def test_trail_whose_key_was_rotated_verifies_with_its_keys_oldest_first(trails, audit, tmp_path, command):
+    trail, old, new = trails[0], tmp_path / "old.pub", tmp_path / "new.pub"
+    old.write_bytes(trail.signer.public_pem.rstrip())
+    trail.signer = load_signer(new_secret())
+    new.write_bytes(trail.signer.public_pem)
+    trail.add(7)
+    audit(command, trail.directory, "--key", old, "--key", new)
+    for keys in (old,), (new,), (new, old):
+        audit(command, trail.directory, *(f"--key={key}" for key in keys), code=7)
+    audit(command, trail.directory, trails[1].directory, *[f"--key={old}"] * 3, code=2)
+
+
+def test_audit_verify_takes_its_heads_from_a_syslog_servers_file(trails, audit, tmp_path):
+    one, two = trails
+    one.add(*range(10, 130))
+    lines = [line for trail in trails for line in trail.log.read_text().splitlines()]
+    received = tmp_path / "auth.log"
+    received.write_text("".join(f"rivven: {line}\nsshd: key {'a' * 64}\n" for line in lines))
+    audit("verify", one.directory, two.directory, "--head", received)
+    two.log.write_text(lines[-3] + "\n")
+    said = audit("verify", one.directory, two.directory, "--head", received, code=7)
+    assert json.loads(lines[-1])["previous"] in said.out
 
 
 def test_audit_verify_and_export_accept_one_chain_split_over_two_directories(trails, audit, tmp_path):
