@@ -222,6 +222,7 @@ def answer_if_loaded(client: Client, version: int, request: Any) -> Any | None:
 def extend_audit_trail(folder: Path, count: int) -> None:
     """Continue a stopped broker's chain with the lines that a lag exporter causes, in several files."""
     current = folder / "audit.log"
+    (folder / "stopped").unlink(missing_ok=True)  # Otherwise the start takes unsigned lines for a forgery.
     lines = current.read_bytes().splitlines()
     first_sequence = json.loads(lines[0])["sequence"]
     chain = Chain(Head(json.loads(lines[-1])["sequence"] + 1, line_hash(lines[-1])))

@@ -9,9 +9,11 @@ import pytest
 
 from rivven.audit.chain import GENESIS, line_hash
 from rivven.audit.verify import NOTHING_SIGNED
+from rivven.types import Operation, ResourceType
 from tests.conformance.client import Client
 from tests.interop.logs import assert_logs
 from tests.shipped.broker import ShippedBroker
+from tests.shipped.tenants import admin_of
 from tests.shipped.trail import log_of, rivven_audit
 
 pytestmark = pytest.mark.nightly_variants
@@ -48,3 +50,31 @@ def test_forged_unsigned_audit_log_is_detected_without_a_saved_chain_hash(
     assert [(finding["line"], finding["reason"]) for finding in report["findings"]] == [(0, NOTHING_SIGNED)]
     with broker:  # the next start knows how far the log went
         assert_logs(broker, "the audit log ends before line")
+
+
+@pytest.mark.medium
+def test_start_does_not_vouch_for_a_name_that_was_changed_while_the_broker_was_stopped(
+    own_directory: Path,
+) -> None:
+    with ShippedBroker(own_directory) as broker:
+        with Client(broker.connection()) as admin:
+            admin.create_topic("salaries")
+            eve = admin.create_user("eve")
+            admin.allow("eve", Operation.READ, ResourceType.TOPIC, "salaries")
+        with Client(broker.connection(account=eve)) as reader:
+            for _ in range(2):
+                assert not reader.fetch("salaries", 0, max_wait_ms=0).error_code
+        assert broker.stop() == 0
+        log = log_of(broker)
+        lines = log.read_bytes().splitlines()
+        first = next(number for number, line in enumerate(lines) if b'"principal":"user:eve"' in line)
+        later = [json.loads(line.replace(b"user:eve", b"user:bob")) for line in lines[first:]]
+        del lines[first:]
+        for event in (event for event in later if "signature" not in event):
+            event |= {"sequence": len(lines), "previous": line_hash(lines[-1])}
+            lines.append(json.dumps(event, separators=(",", ":")).encode())
+        log.write_bytes(b"\n".join(lines) + b"\n")
+        broker.start()
+        with admin_of(broker) as operator:
+            assert operator.audit_report()["verdict"] == "broken"
+        rivven_audit("verify", log.parent, code=7)

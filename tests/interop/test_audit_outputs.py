@@ -14,6 +14,7 @@ from rivven.types import Operation, ResourceType
 from tests.conformance.client import Client
 from tests.shipped.broker import ShippedBroker
 from tests.shipped.connection import Connection
+from tests.shipped.ports import free_port
 from tests.shipped.rsyslog import Rsyslog, rsyslog
 from tests.shipped.trail import assert_chained, events, log_of, rivven_audit
 
@@ -57,7 +58,7 @@ def test_real_syslog_daemon_receives_every_audit_line(
     assert b"authpriv.notice rivven topic_create" in heads
     kept = tmp_path / "kept.log"
     kept.write_bytes(b"\n".join(body.strip() for body in bodies) + b"\n")
-    rivven_audit("verify", kept)
+    rivven_audit("verify", kept, "--key", log_of(broker).with_name("signing.pub"))
 
 
 def consumed(connection: Connection, topic: str, count: int) -> list[bytes]:
@@ -121,6 +122,41 @@ def test_audit_output_to_another_cluster_delivers_every_line(tmp_path: Path) -> 
             written = log_of(broker).read_bytes().splitlines()
             assert archive.admin.password not in broker.tail(100_000)
         assert consumed(archive.connection(), "security-audit", len(written)) == written
+
+
+def test_syslog_and_the_stream_get_the_lines_of_their_outage_after_a_stop_and_a_kill(tmp_path: Path) -> None:
+    port, password = free_port(), tmp_path / "password"
+    with ShippedBroker(tmp_path / "archive") as archive:
+        password.write_text(archive.admin.password)
+        syslog = {"type": "syslog", "address": f"127.0.0.1:{port}", "transport": "tcp"}
+        stream = {
+            "type": "stream",
+            "bootstrap_servers": archive.connection().bootstrap,
+            "topic": "security-audit",
+            "username": "auditor",
+            "password": f"file:{password}",
+            "mechanism": "SCRAM-SHA-256",
+            "ca_path": str(archive.pki.ca),
+        }
+        broker = ShippedBroker(
+            tmp_path / "own", extra={"audit": {"output": [{"type": "file"}, syslog, stream]}}
+        )
+        quick = "from rivven.audit import stream_sink, trail\nstream_sink.DELIVERY_SECONDS_MAX = 2.0\n"
+        with broker.patch(f"{quick}trail.TRAIL_SECONDS_TO_CLOSE = 1.0", after_imports=True):
+            for end in broker.stop, broker.kill:  # Nobody listens, and the archive lacks the user.
+                with Client(broker.connection()) as client:
+                    client.create_topic()
+                end()
+                broker.start()
+            written = log_of(broker).read_bytes().split(b"\n")[:-1]
+            with Client(archive.connection()) as admin, rsyslog("tcp", tmp_path, port) as daemon:
+                admin.create_topic("security-audit")
+                admin.allow("auditor", Operation.WRITE, ResourceType.TOPIC, "security-audit")
+                admin.create_user("auditor", archive.admin.password)
+                received = [line.split(b":", 1)[1].strip() for line in daemon.lines(len(written))]
+                assert received[: len(written)] == written
+                archive.until(lambda: set(written) <= set(admin.values("security-audit")))
+            assert "sink_gap" not in [event["action"] for event in events(broker)]
 
 
 def test_clients_cannot_create_a_topic_with_the_audit_topics_name(broker: ShippedBroker) -> None:

@@ -61,14 +61,14 @@ ruleset(name="audit") {{ action(type="omfile" file="{log}" template="only") }}
 
 
 @contextmanager
-def rsyslog(transport: str, directory: Path) -> Iterator[Rsyslog]:
+def rsyslog(transport: str, directory: Path, port: int = 0) -> Iterator[Rsyslog]:
     """`transport` is udp, tcp or tls. The authority of its certificate is `pki/ca.crt` in the directory."""
     binary = shutil.which("rsyslogd") or shutil.which("/usr/sbin/rsyslogd")
     if binary is None:
         pytest.skip("rsyslogd is not installed")
     if transport == "tls" and not [file for places in MODULES for file in Path("/").glob(places)]:
         pytest.skip("rsyslog's TLS driver (rsyslog-gnutls) is not installed")
-    made = Rsyslog(free_port(), directory / "received.log")
+    made = Rsyslog(port or free_port(), directory / "received.log")
     config = directory / "rsyslog.conf"
     config.write_text(rsyslog_config(transport, made.port, made.log, make_pki(directory / "pki")))
     process = subprocess.Popen(

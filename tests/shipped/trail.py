@@ -59,12 +59,18 @@ def rivven_audit(*arguments: object, code: int = 0) -> str:
     return done.stdout
 
 
+def _forget_stop(broker: ShippedBroker) -> None:
+    """Lets added lines pass for those of a run that has crashed."""
+    log_of(broker).with_name("stopped").unlink(missing_ok=True)
+
+
 def grow(broker: ShippedBroker, files: int, file_bytes: int) -> None:
     """Continues a stopped broker's trail with closed files, as months of use would."""
     log = log_of(broker)
     head = read_tail(OsFiles().open(str(log), "read")).head
     assert head is not None
     log.rename(f"{log}.{0:020d}")
+    _forget_stop(broker)
     chain, now_ms = Chain(head), int(datetime.now(UTC).timestamp() * 1000)
     use = AuditEvent("authorization", "describe", "topic:t", "allowed", details={"names": ["x" * 1000] * 60})
     for _ in range(files):
@@ -79,5 +85,6 @@ def append_unredacted(broker: ShippedBroker, texts: Sequence[str]) -> None:
     last = log_of(broker).read_bytes().splitlines()[-1]
     chain = Chain(Head(json.loads(last)["sequence"] + 1, line_hash(last)))
     line = chain.append(AuditEvent("authentication", "login", reason="TEXTS"), int(time.time() * 1000)).data
+    _forget_stop(broker)
     with log_of(broker).open("ab") as log:
         log.write(line.replace(b"TEXTS", " ".join(map(repr, texts)).encode()) + b"\n")

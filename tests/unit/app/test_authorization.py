@@ -12,6 +12,7 @@ from typing import Any, cast
 import pytest
 
 from rivven.app import authorization as module
+from rivven.app.audit.rights_files import RightsFiles
 from rivven.app.authorization import build_chain
 from rivven.audit.events import AuditEvent
 from rivven.cluster.metadata.acls import AclsAdded, AclsRemoved
@@ -26,6 +27,7 @@ from rivven.rights.roles import RoleDirectory
 from rivven.rights.rule_index import RuleIndex
 from rivven.rights.shadow_evaluation import Shadow
 from rivven.telemetry import Metrics
+from rivven.testing.files import CrashFiles
 from rivven.types import AclBinding, Operation, PatternType, Permission, ResourceType
 from rivven_shared.names.unknown_names import KnownNames
 from tests.unit.rights.cedar.policy_world import Standing, user, write
@@ -60,6 +62,7 @@ class Broker:
         self.store, self.users = Store(), UserFile({})
         self.roles = RoleDirectory(lambda: self.store, self.users)
         self.trail = Trail()
+        self.auditing = SimpleNamespace(rights_files=RightsFiles(CrashFiles(), "/", cast(Any, self.trail)))
         self.tasks = Tasks()
         self.config = validate({"listeners": [LISTENER], "authorization": authorization}, "test")
         self.listeners: list[Any] = []

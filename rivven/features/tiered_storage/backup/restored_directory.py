@@ -189,7 +189,7 @@ async def fill_directory(
             await bucket.finish_rehearsal(config.data_dir, restoration.backup.contents.complete_ms)
         await auditing.trail.result(result)
     finally:
-        await auditing.trail.close()
+        await auditing.close_trail()
     key_file.remove(OsFiles(), str(config.data_dir / RESTORING_NAME))
     return positions
 
