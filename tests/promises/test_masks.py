@@ -5,8 +5,10 @@ from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 
+from rivven.api.configs import BRIDGE_RESOURCE
 from rivven.api.topic_log_access import UNMASKED_READER
 from rivven.errors import ErrorCode as E
+from rivven.features.bridges.serving.key_tokens import MASK_SECRET_KEY
 from rivven.features.bridges.serving.topic_governance import REFUSAL_KEY, TERMS_KEY
 from rivven.protocol import messages as m
 from rivven.protocol.api import ApiKey
@@ -316,6 +318,16 @@ def test_bridge_is_refused_a_masked_topic_unless_its_consent_lifts_the_mask(owne
         assert answer.error_code == 0
         assert any(each.name == REFUSAL_KEY for each in answer.configs) == (not lifted)
         assert not bridge.fetch(topic, 0).records, "this reader has not agreed to keep the masks"
+
+
+def test_consent_that_lifts_masks_does_not_share_the_secret_of_tokens(owner):
+    kind = m.DescribeConfigsRequest
+    secret = kind.DescribeConfigsResource(
+        resource_type=2, resource_name=BRIDGE_RESOURCE, configuration_keys=[MASK_SECRET_KEY]
+    )
+    with Client(owner.allow_bridge(unmask=["*"])) as bridge:
+        [answer] = sharing.ask(bridge, kind(resources=[secret])).results
+    assert (answer.error_code, answer.configs) == (E.POLICY_VIOLATION, [])
 
 
 def test_new_tag_in_a_schema_masks_the_records_that_are_stored(owner, analyst):
