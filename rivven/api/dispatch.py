@@ -575,7 +575,7 @@ class Dispatch:
 
     def _start_measuring_usage(self, call: KafkaRequest, busy_s: float) -> None:
         if self._throttling is not None and type(call.row.rules[0]) is not Open:
-            usage = call.usage = self._throttling.begin(call.request, call.access.subject)
+            usage = call.usage = self._throttling.begin(call.access.subject)
             if usage is not None:
                 usage.busy_s = busy_s
 

@@ -1,9 +1,9 @@
 """Charges requests to the quotas, and computes how long their connection must be muted.
 
-`rights.quotas` has the rules; this module measures requests and answers. A request over its quota is never
-refused: its answer carries ``throttle_time_ms`` and the connection is not read for that long (KIP-219).
-A fetch is also bounded beforehand, by its room (`fetch_quota`). A connection's first Produce follows no
-throttle, so it may have to wait beforehand (`first_produce_wait_ms`).
+`rights.quotas` has the rules; this module measures requests and answers. The answer to a request over its
+quota carries ``throttle_time_ms``, and the connection is not read for that long (KIP-219). Only changes of
+partitions are also refused (`mutation_quota`). A fetch is bounded beforehand, by its room (`fetch_quota`). A
+connection's first Produce follows no throttle, so it may have to wait beforehand (`first_produce_wait_ms`).
 
 A connection keeps the buckets of its last charge of each kind, and a repeated Produce has them in its topic
 handle. Both find them with `_buckets_on_arrival` and `_buckets_on_answer`, and charge them with `take`. The
@@ -24,7 +24,6 @@ from rivven.api.fetch_quota import FetchRoom, ThrottledFetch, next_quota_turns
 from rivven.api.request_context import RequestContext
 from rivven.api.tenant_time_slices import Pacing
 from rivven.clock import Clock
-from rivven.errors import ErrorCode
 from rivven.protocol import messages as m
 from rivven.protocol.api import ApiKey
 from rivven.protocol.namespaces import prefix_of
@@ -86,9 +85,6 @@ _SHARE_FETCH = int(ApiKey.SHARE_FETCH)
 _Charge = Literal["arrival", "produce", "fetch", "mutation", "other"]
 """The kinds of charges that may have different buckets: a Produce when it arrives, and the answers."""
 
-PartitionsOf = Callable[[str], int]
-"""A function that returns a topic's partition count, or 0 if there is no such topic."""
-
 _Sizes = Callable[[], Mapping[str, int]]
 """Returns the bytes of a Produce by topic. It is a function, because most requests meet no quota on them."""
 
@@ -108,14 +104,12 @@ class RealmLimits(NamedTuple):
 class Usage:
     """The resources that one request has used so far, which are charged to quotas."""
 
-    __slots__ = ("busy_s", "meter", "mutations", "taken", "throttle_ms")
+    __slots__ = ("busy_s", "meter", "taken", "throttle_ms")
 
     def __init__(self, meter: Meter | None = None) -> None:
         self.meter = meter
         self.busy_s = 0.0
         """The seconds that the event loop spent on the request, not counting waits."""
-        self.mutations = 0
-        """The number of partitions that the request has created or deleted."""
         self.taken: _Taken = {}
         """The bytes that the pieces of a Produce have been charged so far."""
         self.throttle_ms = 0
@@ -125,11 +119,10 @@ class Usage:
 class Throttling:
     """Measures what requests use, and charges it to their callers' quotas. Belongs to the event loop."""
 
-    def __init__(self, quotas: Quotas, clock: Clock, observer: Metrics, partitions_of: PartitionsOf) -> None:
+    def __init__(self, quotas: Quotas, clock: Clock, observer: Metrics) -> None:
         self._quotas = quotas
         self._clock = clock
         self._metrics = observer
-        self._partitions_of = partitions_of
         self._limits_of: Callable[[str], RealmLimits | None] | None = None
         self._realms: dict[str, RealmLimits] = {}
         """A cache of the results of `_limits_of`, which `refresh` empties."""
@@ -168,15 +161,39 @@ class Throttling:
             self._realms[realm] = limits
         return limits
 
-    def begin(self, request: Request, subject: Subject | None = None) -> Usage | None:
+    def begin(self, subject: Subject | None = None) -> Usage | None:
         """Start to measure an authorised request; None while nothing of it is limited or measured."""
         quotas, meter = self._quotas, None if subject is None else self.meter_of(subject)
         if meter is None and not quotas.active:
             return None
-        usage = Usage(meter)
-        if type(request) in _MUTATING and (meter is not None or quotas.limits(MUTATIONS)):
-            usage.mutations = self._count_partition_mutations(request)
-        return usage
+        return Usage(meter)
+
+    def mutation_debt(self, subject: Subject) -> Debt:
+        """Returns a caller's longest debt among its quotas on created and deleted partitions."""
+        now = self._clock.monotonic()
+        debts = [Debt(bucket.debt_s(now), bucket.quota) for bucket in self._mutation_buckets(subject)]
+        if (meter := self.meter_of(subject)) is not None:
+            debts.append(meter.debt(meter.mutations))
+        return max(debts, default=Debt())
+
+    def charge_mutations(self, subject: Subject, partitions: int) -> None:
+        """Charges the partitions that a caller is about to create or delete. `settle_mutations` follows."""
+        for bucket in self._mutation_buckets(subject):
+            bucket.use(partitions, self._clock.monotonic())
+        if (meter := self.meter_of(subject)) is not None:
+            meter.charge_mutations(partitions)
+
+    def settle_mutations(self, subject: Subject, partitions: int, *, happened: bool) -> None:
+        """Counts a change in its tenant's usage, or gives its charge back if it was refused."""
+        if not happened:
+            self.charge_mutations(subject, -partitions)
+        elif (meter := self.meter_of(subject)) is not None:
+            meter.count_mutations(partitions)
+
+    def _mutation_buckets(self, subject: Subject) -> list[RateBucket]:
+        who = subject.principal
+        quotas = self._quotas_of(who.realm) if who.realm else self._quotas
+        return quotas.client_bucket(MUTATIONS, who.name, subject.client_id)
 
     def first_produce_wait_ms(self, subject: Subject) -> int:
         """Returns how long a connection's first Produce must wait before it is handled.
@@ -261,15 +278,13 @@ class Throttling:
         sizes: dict[str, int] = {}
         if type(request) is m.ProduceRequest:
             kind, sizes = "produce", _produced_bytes_by_topic(request)
-        elif usage.mutations and _were_all_items_refused(response):
-            usage.mutations = 0  # Otherwise a caller without any right could use up a namespace's rate.
-        elif usage.mutations:
-            kind = "mutation"
+        elif type(request) in _MUTATING and not getattr(request, "validate_only", False):
+            kind = "mutation"  # Its partitions are charged already, but its answer must state their debt.
         throttle_ms = usage.throttle_ms
         if buckets := self._cached_buckets(context, subject, kind, sizes):
-            throttle_ms = max(throttle_ms, self.take(buckets, sizes, usage.busy_s, usage.mutations))
+            throttle_ms = max(throttle_ms, self.take(buckets, sizes, usage.busy_s))
         if meter is not None:
-            tenant_ms = meter.answered(usage.busy_s, None, usage.mutations, kind == "produce")
+            tenant_ms = meter.answered(usage.busy_s, mutates=kind == "mutation", produces=kind == "produce")
             throttle_ms = max(throttle_ms, tenant_ms)
         if throttle_ms > GROUP_THROTTLE_MS_MAX and context.api_key in GROUP_APIS:
             return GROUP_THROTTLE_MS_MAX
@@ -386,7 +401,7 @@ class Throttling:
             who.qualified if who.realm else user, subject.host, topics
         )
         if mutates:
-            buckets += quotas.client_bucket(MUTATIONS, user, client_id)
+            buckets += self._mutation_buckets(subject)
         return buckets + quotas.client_bucket(REQUEST_PERCENT, user, client_id)
 
     def take(
@@ -394,7 +409,6 @@ class Throttling:
         buckets: Sequence[RateBucket],
         sizes: Mapping[str, int],
         busy_s: float = 0.0,
-        mutations: int = 0,
         taken: _Taken | None = None,
     ) -> int:
         """Charge a request's usage to each quota bucket, and return the longest wait in milliseconds.
@@ -402,7 +416,7 @@ class Throttling:
         `sizes` are the bytes of each topic. A request that is charged in pieces keeps its sums in `taken`.
         """
         now, longest, cause = self._clock.monotonic(), 0.0, ""
-        amounts = {REQUESTS: 1, REQUEST_PERCENT: busy_s * 100, MUTATIONS: mutations}
+        amounts = {REQUESTS: 1, REQUEST_PERCENT: busy_s * 100, MUTATIONS: 0}
         total = sum(sizes.values())
         for bucket in buckets:
             amount = amounts.get(bucket.quota, total) if bucket.topic is None else sizes[bucket.topic]
@@ -416,30 +430,6 @@ class Throttling:
             return 0
         self._metrics.throttled(cause, longest)
         return max(1, round(longest * 1000))
-
-    def _count_partition_mutations(self, request: Request) -> int:
-        match request:
-            case m.CreateTopicsRequest(validate_only=False):
-                return sum(max(1, topic.num_partitions, len(topic.assignments)) for topic in request.topics)
-            case m.CreatePartitionsRequest(validate_only=False):
-                return sum(max(0, topic.count - self._partitions_of(topic.name)) for topic in request.topics)
-            case m.DeleteTopicsRequest():
-                names = [*(request.topic_names or ()), *(topic.name or "" for topic in request.topics or ())]
-                return sum(max(1, self._partitions_of(name)) for name in names)
-        return 0
-
-
-def _were_all_items_refused(response: object) -> bool:
-    match response:
-        case m.CreateTopicsResponse():
-            codes = [each.error_code for each in response.topics]
-        case m.CreatePartitionsResponse():
-            codes = [each.error_code for each in response.results]
-        case m.DeleteTopicsResponse():
-            codes = [each.error_code for each in response.responses]
-        case _:
-            return False
-    return {ErrorCode.NONE, ErrorCode.REQUEST_TIMED_OUT}.isdisjoint(codes)
 
 
 class ProduceQuotas(NamedTuple):

@@ -94,7 +94,7 @@ class Limiting:
             return family.version, family.values
 
         self.quotas = Quotas(quotas, request_rates(config))
-        self.throttling = Throttling(self.quotas, clock, metrics, metadata.partition_count)
+        self.throttling = Throttling(self.quotas, clock, metrics)
         self._config = config
         self._rate = CreationRate(metadata.broker_number("max.connection.creation.rate"))
 

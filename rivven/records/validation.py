@@ -28,6 +28,8 @@ from rivven.records.batch import (
     BytesLike,
     CountsImpossible,
     assemble_batch,
+    batch_body,
+    batch_spans,
     decompressed_view,
     parse_header,
     patch_max_timestamp,
@@ -288,3 +290,9 @@ def _decode_error(error: RecordsUnreadable) -> RivvenError:
     if error.code is not ErrorCode.INVALID_RECORD:
         return error
     return InvalidRecord(f"the records cannot be read: {error.message}")
+
+
+def has_only_tombstones(batch: bytes | bytearray | memoryview) -> bool:
+    """Whether every record of a validated batch has a null value. A job for a worker."""
+    header = parse_header(batch)
+    return all(span.value_start < 0 for span in batch_spans(header, batch_body(batch, 0, header)))

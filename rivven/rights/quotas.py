@@ -40,6 +40,9 @@ it. The bound is librdkafka's default time-out for a delivery, and keeps a misty
 connection for days.
 """
 
+TOLERATED_DEBT_S = 0.01
+"""A debt this short refuses nothing. It is carried on, so the rate holds all the same."""
+
 THROTTLES_KEPT = 10_000
 """How many running throttles a token bucket counts, because a producer can connect anew for each request."""
 

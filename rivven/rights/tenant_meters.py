@@ -69,7 +69,11 @@ quota start again as an even one, so a client gains little by moving between nod
 """
 
 DEBT_S: Final = 60.0
-"""The cap on a bucket's debt, in seconds of quota. A refused request may claim billions of partitions."""
+"""The cap on a bucket's debt, in seconds of quota. Changes of partitions have none, because they are refused
+in debt: with a cap, one wide topic a minute would pass any rate."""
+
+TOMBSTONE_SLACK_BYTES: Final = 1 << 20
+"""The room for the headers of tombstones' batches, which may outweigh a small namespace's records."""
 
 LOOP_BURST_S: Final = 0.000_5
 """The burst of event loop time that a tenant gets while its CPU share is enforced."""
@@ -78,7 +82,7 @@ LOOP_BURST_S: Final = 0.000_5
 class SharedRate:
     """This node's share of one rate quota of a tenant or namespace, enforced with a token bucket."""
 
-    __slots__ = ("bucket", "forgiven", "name", "quota", "share", "used", "used_at", "waited_s")
+    __slots__ = ("bucket", "debt_max_s", "forgiven", "name", "quota", "share", "used", "used_at", "waited_s")
 
     def __init__(self, name: str, quota: float, share: float, now: float, burst: float | None = None) -> None:
         self.name = name
@@ -86,6 +90,7 @@ class SharedRate:
         self.share = share
         rate = quota * share
         self.bucket = TokenBucket(rate, rate * BURST_S if burst is None else burst, now)
+        self.debt_max_s = math.inf if name.endswith(MUTATIONS) else DEBT_S
         self.forgiven = 0.0  # What `DEBT_S` has cut off the present debt.
         self.used = 0.0  # The usage since the last report.
         self.used_at = now
@@ -117,8 +122,8 @@ class SharedRate:
             self.forgiven = 0.0
             return 0.0
         self.waited_s += wait
-        self.forgiven += max(0.0, -self.quota * DEBT_S - bucket.level)
-        bucket.level = max(bucket.level, -self.quota * DEBT_S)
+        self.forgiven += max(0.0, -self.quota * self.debt_max_s - bucket.level)
+        bucket.level = max(bucket.level, -self.quota * self.debt_max_s)
         # A small share grows after the next report, so wait longer only for debt against the whole quota.
         return max(min(wait, REPORT_S), min(-bucket.level / self.quota, WAIT_MAX_S))
 
@@ -152,7 +157,7 @@ class Meter:
     __slots__ = (
         "busy", "crowding", "elsewhere", "fetched", "flows", "full", "here", "measured", "meters",
         "mutations", "name", "number", "produced", "quotas", "rates", "records", "refusals", "reported",
-        "requests", "tenant", "throttled_s",
+        "requests", "tenant", "throttled_s", "tombstones_until",
     )  # fmt: skip
 
     def __init__(self, meters: Meters, name: str, number: int, tenant: Meter | None) -> None:
@@ -175,6 +180,8 @@ class Meter:
         self.elsewhere: Figures = {}
         self.full: str | None = None
         """The reason for refusing batches if the storage quota is used up, else None."""
+        self.tombstones_until: float | None = None
+        """The storage up to which tombstones are taken while the quota is used up."""
         self.measured: float = 0
         """The sum of the counters of produced bytes and of partition changes when this tenant's or
         namespace's storage was last measured.
@@ -182,7 +189,7 @@ class Meter:
         self.reported: Figures = {}
 
     def answered(
-        self, busy_s: float, fetched: int | None = None, mutations: int = 0, produces: bool = False
+        self, busy_s: float, fetched: int | None = None, mutates: bool = False, produces: bool = False
     ) -> int:
         """Count the usage of a finished request. Returns the client's throttle time in milliseconds, from the
         rate quotas that the request has used.
@@ -190,11 +197,27 @@ class Meter:
         self.requests += 1
         self.busy.total += busy_s
         flows = [self.busy, self.produced, self.records] if produces else [self.busy]
-        for flow, amount in (self.fetched, fetched), (self.mutations, mutations or None):
-            if amount is not None:
-                flow.total += amount
-                flows.append(flow)
+        if fetched is not None:
+            self.fetched.total += fetched
+            flows.append(self.fetched)
+        if mutates:
+            flows.append(self.mutations)
         return self.wait_ms(*flows)
+
+    def charge_mutations(self, partitions: int) -> None:
+        """Takes partitions from the rate quotas before they change. A negative number gives them back."""
+        now = self.meters.now()
+        for rate in self._rates_of(self.mutations, now):
+            if partitions < 0:
+                rate.refund(-partitions, now)
+            else:
+                rate.use(partitions, now)
+        self.mutations.until = 0
+
+    def count_mutations(self, partitions: int) -> None:
+        """Counts partitions that were charged, once they have changed."""
+        self.mutations.total += partitions
+        self.mutations.charged += partitions
 
     def refund_fetch(self, size: int) -> None:
         """Give fetched bytes back to the rate quotas. The counter keeps them, because it must never fall."""
@@ -330,6 +353,17 @@ class Meter:
             if meter.here.get(name, 0) + meter.elsewhere.get(name, 0) + more > limit:
                 return f"the quota {name}={limit:.0f} of {meter.kind} {meter.name} is used up"
         return None
+
+    def takes_tombstones(self) -> bool:
+        """Whether there is room for tombstones, although the storage quota is used up.
+
+        A tombstone is about as large as its record at most, so twice the storage suffices to delete all.
+        Without a bound, keys and headers could hold any amount of data.
+        """
+        stored = self.here.get("storage", 0) + self.elsewhere.get("storage", 0)
+        if self.tombstones_until is None:
+            self.tombstones_until = 2 * stored + TOMBSTONE_SLACK_BYTES
+        return stored < self.tombstones_until
 
     def take(self, name: str, amount: float = 1) -> None:
         """Add `amount` to the total `name` (one of `SUMS`). Raises POLICY_VIOLATION if that would exceed a
@@ -473,3 +507,5 @@ class Meters:
         for meter in self.by_number.values():
             limited = "storage" in meter.quotas or (meter.tenant and "storage" in meter.tenant.quotas)
             meter.full = meter.refusal("storage") if limited else None
+            if meter.full is None:
+                meter.tombstones_until = None

@@ -14,7 +14,7 @@ FIGURES: Final[Mapping[str, tuple[str, str]]] = {
     "fetched_bytes": ("fetched_bytes_total", "Bytes of batches fetched."),
     "requests": ("requests_total", "Kafka requests."),
     "request_seconds": ("request_seconds_total", "Time that the event loop worked on them."),
-    "mutations": ("mutations_total", "Partitions that requests asked to create or delete."),
+    "mutations": ("mutations_total", "Partitions that requests have created or deleted."),
     "throttled_seconds": ("throttled_seconds_total", "Seconds clients were told to be silent."),
     "refusals": ("refusals_total", "Batches, logins, groups and ids that a quota refused."),
     "storage": ("storage_bytes", "Bytes of the partitions that the node leads."),

@@ -30,7 +30,7 @@ def find_job(name: str) -> Callable[..., Any]:
 
 # The layers below this one cannot import it, so their jobs are registered here.
 register_jobs("rivven.workers.jobs", "answer_ready")
-register_jobs("rivven.records.validation", "open_and_validate")
+register_jobs("rivven.records.validation", "open_and_validate", "has_only_tombstones")
 register_jobs("rivven.records.timestamps", "first_offset_with_timestamp", "max_timestamp_offset")
 register_jobs("rivven.telemetry.client_metrics_export", "export_metrics")
 register_jobs("rivven.records.search", "search_batches", "whole_records")

@@ -188,10 +188,11 @@ class TombstoneRun:
                     )
                     writer.close()
                 except ClientFailed as failure:
-                    if failure.code != "POLICY_VIOLATION":  # A mirror refuses every write with this code.
+                    if failure.code != "POLICY_VIOLATION":  # librdkafka drops the broker's reason.
                         raise
                     cure = (
-                        "a mirror gets its tombstones from its source: erase there, and then run this again"
+                        "a mirror gets its tombstones from its source, so erase there; a tenant far above"
+                        " its storage quota needs room first; then run this again"
                     )
                     raise Refused(f"{failure.reason}; {cure}", FailureKind.INVALID) from None
                 topic.written = len(due)

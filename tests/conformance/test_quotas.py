@@ -141,9 +141,65 @@ def test_creating_partitions_counts_against_the_mutation_quota(admin: Client, li
     refused = limited.call(ApiKey.CREATE_TOPICS, 7, m.CreateTopicsRequest(topics=[wrong], timeout_ms=10_000))
     assert (bool(refused.topics[0].error_code), refused.throttle_time_ms) == (True, 0)
     answer = limited.call(ApiKey.CREATE_TOPICS, 7, request)
-    assert answer.topics[0].error_code == 0, "a quota throttles, it never refuses"
+    assert answer.topics[0].error_code == 0, "the request that overdraws the quota is served"
     assert 300 < answer.throttle_time_ms <= 700
     set_quotas(admin, limited.entity, controller_mutation_rate=None)
+
+
+def creation(*names: str, partitions: int = 1, **more: Any) -> m.CreateTopicsRequest:
+    kind = m.CreateTopicsRequest
+    topics = [
+        kind.CreatableTopic(name=name, num_partitions=partitions, replication_factor=-1) for name in names
+    ]
+    return kind(topics=topics, timeout_ms=30_000, **more)
+
+
+def test_mutation_quota_refuses_a_user_in_debt_over_new_connections(admin: Client, plain: Connection) -> None:
+    account, present, first, second = admin.create_user(), admin.create_topic(), fresh(), fresh()
+    admin.allow(account.user, Operation.ALL, ResourceType.TOPIC, "*")
+    set_quotas(admin, entity := (("user", account.user),), controller_mutation_rate=0.001)
+    over, connection = E.THROTTLING_QUOTA_EXCEEDED, plain.as_user(account)
+
+    def ask(key: ApiKey, version: int, request: Any) -> Any:
+        with Client(connection) as client:
+            return client.call(key, version, request)
+
+    def created(request: m.CreateTopicsRequest, version: int = 7) -> list[int]:
+        return [each.error_code for each in ask(ApiKey.CREATE_TOPICS, version, request).topics]
+
+    assert created(creation("no name", partitions=500)) == [E.INVALID_TOPIC_EXCEPTION]
+    assert created(creation(first, second, partitions=-1)) == [0, over]
+    answer = ask(ApiKey.CREATE_TOPICS, 6, creation(second))
+    assert (answer.topics[0].error_code, answer.throttle_time_ms) == (over, 10_000)
+    assert created(creation(present, second), version=4) == [E.TOPIC_ALREADY_EXISTS, over]
+    assert created(creation(second, validate_only=True)) == [0]
+    grown = m.CreatePartitionsRequest.CreatePartitionsTopic(name=present, count=2, assignments=None)
+    request = m.CreatePartitionsRequest(topics=[grown], timeout_ms=30_000)
+    assert ask(ApiKey.CREATE_PARTITIONS, 3, request).results[0].error_code == over
+    doomed = m.DeleteTopicsRequest.DeleteTopicState(topic_id=admin.topic_id(present))
+    deletion = m.DeleteTopicsRequest(topics=[doomed], timeout_ms=30_000)
+    assert ask(ApiKey.DELETE_TOPICS, 6, deletion).responses[0].error_code == over
+    with Client(connection) as client:
+        assert client.metadata(second, auto_create=True).topics[0].error_code == E.LEADER_NOT_AVAILABLE
+    assert len(admin.describe_topic(present).partitions) == 1
+    assert admin.describe_topic(second).error_code == E.UNKNOWN_TOPIC_OR_PARTITION
+    set_quotas(admin, entity, controller_mutation_rate=None)
+    assert created(creation(second)) == [0]
+
+
+@pytest.mark.medium
+def test_older_request_waits_for_a_short_debt_of_the_mutation_quota_and_passes_whole(
+    admin: Client, plain: Connection
+) -> None:
+    account = admin.create_user()
+    admin.allow(account.user, Operation.ALL, ResourceType.TOPIC, "*")
+    set_quotas(admin, entity := (("user", account.user),), controller_mutation_rate=4)
+    with Client(plain.as_user(account)) as one, Client(plain.as_user(account)) as other:
+        for client in one, other:
+            answer = client.call(ApiKey.CREATE_TOPICS, 4, creation(fresh(), fresh(), partitions=5))
+            assert [each.error_code for each in answer.topics] == [0, 0]
+            assert answer.throttle_time_ms <= 2520, "the earlier debt was repaid first"
+    set_quotas(admin, entity, controller_mutation_rate=None)
 
 
 def test_client_over_its_request_percentage_quota_is_throttled(admin: Client, limited: Limited) -> None:

@@ -70,9 +70,8 @@ class InternalTopics:
             for topic in topics
         ]
         header = codec.RequestHeader(_KEY, _VERSION, context.correlation_id, context.client_id)
-        frame = codec.request_header_bytes(header) + codec.write_request(
-            _KEY, _VERSION, _Create(topics=wanted)
-        )
+        request = _Create(topics=wanted, timeout_ms=0)  # A heartbeat must not wait for a quota.
+        frame = codec.request_header_bytes(header) + codec.write_request(_KEY, _VERSION, request)
         pending = self._dispatch.serve(
             context.session, memoryview(frame), lambda _answer: None, lambda _ms: None, lambda: None
         )

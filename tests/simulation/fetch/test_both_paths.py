@@ -69,7 +69,7 @@ class Broker(World):
         self.decisions, self.throttles, self.quotas = [], [], (0, {})
         self.metrics = Metrics({int(key): key.name for key in ApiKey})
         quotas = Quotas(lambda: self.quotas, RequestRates())
-        self.throttling = self.handles.throttling = Throttling(quotas, plane.clock, self, len)
+        self.throttling = self.handles.throttling = Throttling(quotas, plane.clock, self)
         self.meter = Meters(plane.clock.monotonic, self.throttled, print).open(
             "acme", 1, {FETCH_BYTES: 600}, None
         )

@@ -74,7 +74,7 @@ class Broker(World):
         self.answers, self.decisions, self.throttles, self.quotas = {}, [], [], (0, {})
         self.metrics = Metrics({int(key): key.name for key in ApiKey})
         quotas = Quotas(lambda: self.quotas, RequestRates())
-        throttling = Throttling(quotas, plane.clock, self, len)
+        throttling = Throttling(quotas, plane.clock, self)
         self.meter = Meters(plane.clock.monotonic, self.throttled, print).open("acme", 1, {}, None)
         throttling.start_metering_tenants(lambda _realm: RealmLimits(self.meter, quotas))
         handles = self.handles

@@ -131,7 +131,7 @@ def test_client_quota_rate_is_unaffected_by_wall_clock_jumps(seed):
     now_ms, served = 0, Counter()
     clock = RestlessClock(lambda: now_ms, seed)
     quotas = Quotas(lambda: (1, {(("user", "alice"),): {FETCH_BYTES: QUOTA}}), RequestRates())
-    throttling = Throttling(quotas, clock, Heard(), len)
+    throttling = Throttling(quotas, clock, Heard())
     while now_ms < 100_000:
         clock.wander(0.1)
         served[now_ms // 20_000] += 500

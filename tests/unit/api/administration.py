@@ -22,7 +22,9 @@ from rivven.api import (
 from rivven.api.advertised_topology import Topology
 from rivven.api.dispatch import Dispatch
 from rivven.api.encryption_check import EncryptionRule, KeyNames
+from rivven.api.mutation_quota import MutationQuota
 from rivven.api.partition_fair_shares import PartitionFairShares
+from rivven.api.throttling import Throttling
 from rivven.clock import SystemClock
 from rivven.cluster.metadata.commands import CreateAcls, CreateTopic
 from rivven.cluster.metadata.image import MetadataImage
@@ -37,6 +39,8 @@ from rivven.identity.users import Users
 from rivven.log.producers import ProducerEntry, SentBatch
 from rivven.protocol.api import ApiKey
 from rivven.rights.acl import AclAuthorizer
+from rivven.rights.quotas import Quotas, RequestRates
+from rivven.telemetry import Metrics
 from rivven.testing.authorizers import DenyAll
 from rivven.testing.journal import MemoryJournal
 from rivven.types import AclBinding, Operation, PatternType, Permission, ResourceType
@@ -182,10 +186,17 @@ class World:
         topology = Topology(NODE, lambda: metadata.image, self.membership)
         self.users = Users(DynamicUsers(lambda: metadata.image))
         self.quorum = quorum.QuorumHandlers(metadata, self.membership)
+        unlimited = Throttling(Quotas(lambda: (1, {}), RequestRates()), SystemClock(), Metrics())
         handlers = {
             "configs": config,
             "topics": topics.TopicHandlers(
-                metadata, replicas, config.entries_of, rule, PartitionFairShares(metadata), readers=None
+                metadata,
+                replicas,
+                config.entries_of,
+                rule,
+                PartitionFairShares(metadata),
+                MutationQuota(unlimited, metadata),
+                readers=None,
             ),
             "acls": acls.AclHandlers(metadata, self.acl_enabled),
             "credentials": scram_credentials.CredentialHandlers(metadata, self.users, min_iterations=4096),

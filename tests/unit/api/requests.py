@@ -40,7 +40,7 @@ def handles_of(
 ) -> TopicHandles:
     """Without quotas, unless `throttling` has some."""
     if throttling is None:
-        throttling = Throttling(Quotas(lambda: (1, {}), RequestRates()), SystemClock(), Metrics(), len)
+        throttling = Throttling(Quotas(lambda: (1, {}), RequestRates()), SystemClock(), Metrics())
     return TopicHandles(
         replicas, workers, throttling, produced, limits, clustered=clustered, rules_of=lambda *_: None
     )

@@ -13,7 +13,6 @@ from rivven.protocol import messages as m
 from rivven.protocol.api import ApiKey
 from rivven.rights.quotas import (
     FETCH_BYTES,
-    MUTATIONS,
     PRODUCE_BYTES,
     REQUEST_PERCENT,
     Quotas,
@@ -32,7 +31,6 @@ class World:
             Quotas(lambda: (1, table), RequestRates()),
             SystemClock(),
             self.heard,
-            lambda name: 0,
         )
 
     def context(self, key: ApiKey) -> RequestContext:
@@ -54,13 +52,13 @@ def produce(size: int, *topics: str) -> Any:
 
 
 def test_throttling_measures_nothing_while_no_quota_is_set() -> None:
-    assert World().throttling.begin(produce(10, "t")) is None
+    assert World().throttling.begin() is None
 
 
 def test_produced_bytes_are_charged_before_the_handler_and_the_response_has_the_throttle() -> None:
     world = World(**{PRODUCE_BYTES: 100.0})
     request, context = produce(150, "a", "b"), world.context(ApiKey.PRODUCE)
-    usage = world.throttling.begin(request)
+    usage = world.throttling.begin()
     assert usage is not None
     assert world.throttling.charge_produced(context, usage, request) == pytest.approx(2000, abs=50)
     assert world.throttling.charge(context, usage, request, None) == usage.throttle_ms
@@ -71,11 +69,11 @@ def test_overlong_topic_names_are_charged_together_and_to_no_topic_quota() -> No
     world = World((("topic", None),), **{PRODUCE_BYTES: 100.0})
     topic = "t" * 249
     request, context = produce(60, topic + "xy", topic + "xz"), world.context(ApiKey.PRODUCE)
-    usage = world.throttling.begin(request)
+    usage = world.throttling.begin()
     assert usage is not None
     assert world.throttling.charge_produced(context, usage, request) == pytest.approx(200, abs=50)
     request = produce(60, topic)
-    usage = world.throttling.begin(request)
+    usage = world.throttling.begin()
     assert usage is not None
     assert world.throttling.charge_produced(context, usage, request) == 0
 
@@ -83,7 +81,7 @@ def test_overlong_topic_names_are_charged_together_and_to_no_topic_quota() -> No
 def test_topic_quota_is_charged_only_with_the_bytes_produced_to_that_topic() -> None:
     world = World((("topic", "a"),), **{PRODUCE_BYTES: 100.0})
     request, context = produce(150, "a", "b"), world.context(ApiKey.PRODUCE)
-    usage = world.throttling.begin(request)
+    usage = world.throttling.begin()
     assert usage is not None
     assert world.throttling.charge_produced(context, usage, request) == pytest.approx(500, abs=50)
     assert world.heard.quotas == [f"topic_{PRODUCE_BYTES}"]
@@ -101,51 +99,6 @@ def test_fetch_quota_is_charged_with_the_bytes_of_the_response() -> None:
     )
     charged = world.throttling.charge(world.context(ApiKey.FETCH), Usage(), m.FetchRequest(), answer)
     assert charged == pytest.approx(500, abs=50)
-
-
-@pytest.mark.parametrize(
-    ("request_", "mutations"),
-    [
-        (
-            m.CreateTopicsRequest(
-                topics=[
-                    m.CreateTopicsRequest.CreatableTopic(name="a", num_partitions=3),
-                    m.CreateTopicsRequest.CreatableTopic(name="b", num_partitions=-1),
-                ]
-            ),
-            4,
-        ),
-        (
-            m.CreateTopicsRequest(
-                topics=[m.CreateTopicsRequest.CreatableTopic(name="a", num_partitions=3)], validate_only=True
-            ),
-            0,
-        ),
-        (
-            m.CreatePartitionsRequest(
-                topics=[m.CreatePartitionsRequest.CreatePartitionsTopic(name="five", count=8)]
-            ),
-            3,
-        ),
-        (
-            m.DeleteTopicsRequest(topics=[m.DeleteTopicsRequest.DeleteTopicState(name="five")]),
-            5,
-        ),
-        (m.MetadataRequest(), 0),
-    ],
-)
-def test_created_and_deleted_partitions_count_against_the_mutation_quota(
-    request_: Any, mutations: int
-) -> None:
-    throttling = Throttling(
-        Quotas(lambda: (1, {(("user", "alice"),): {MUTATIONS: 1.0}}), RequestRates()),
-        SystemClock(),
-        Heard(),
-        lambda name: {"five": 5}.get(name, 0),
-    )
-    usage = throttling.begin(request_)
-    assert usage is not None
-    assert usage.mutations == mutations
 
 
 def test_request_quota_is_charged_as_a_percentage_of_event_loop_time() -> None:
@@ -210,7 +163,7 @@ async def test_busy_time_measurement_passes_on_errors_and_cancellation() -> None
 
 def test_quota_buckets_of_a_connection_follow_changes_of_quotas_and_topics() -> None:
     stored = [(1, {(("user", "bob"),): {FETCH_BYTES: 1.0}})]
-    throttling = Throttling(Quotas(lambda: stored[-1], RequestRates()), SystemClock(), Heard(), len)
+    throttling = Throttling(Quotas(lambda: stored[-1], RequestRates()), SystemClock(), Heard())
     context = World().context(ApiKey.FETCH)
 
     def throttled(topic: str) -> bool:
@@ -230,7 +183,7 @@ def test_quota_buckets_of_a_connection_follow_changes_of_quotas_and_topics() -> 
 def test_connection_that_alternates_between_apis_finds_its_quota_buckets_once_for_each_change() -> None:
     stored, reads = [(1, {(("user", "bob"),): {PRODUCE_BYTES: 1.0}})], list[None]()
     quotas = Quotas(lambda: reads.append(None) or stored[-1], RequestRates())
-    throttling, context = Throttling(quotas, SystemClock(), Heard(), len), requests.context()
+    throttling, context = Throttling(quotas, SystemClock(), Heard()), requests.context()
 
     def throttled(topic: str) -> bool:
         request, usage = produce(1000, topic), Usage()

@@ -45,15 +45,39 @@ def test_rate_limits_of_a_namespace_and_of_its_tenant_both_apply():
 
 def test_tenant_meters_count_request_time_in_percent_and_mutations_in_partitions():
     acme = Acme({"request_percentage": 50, "controller_mutation_rate": 10})
-    assert acme.prod.answered(0, mutations=30) == 2000
+    acme.prod.charge_mutations(30)
+    assert acme.prod.answered(0, mutates=True) == 2000
     assert acme.prod.answered(1.0) == 1000
 
 
-def test_throttling_for_a_request_of_billions_of_partitions_ends_within_a_minute():
-    acme = Acme({"controller_mutation_rate": 10})
-    acme.prod.answered(0, mutations=2**31)
+def test_debt_for_partitions_is_never_forgiven_but_a_refused_change_gets_its_charge_back():
+    acme = Acme({"controller_mutation_rate": 1})
+    acme.prod.charge_mutations(1000)
+    acme.now = 500
+    assert acme.test.debt(acme.test.mutations).seconds
+    acme.prod.charge_mutations(-1000)
+    assert not acme.test.debt(acme.test.mutations).seconds and not acme.prod.figures()
+
+
+def test_debt_for_bytes_ends_within_a_minute():
+    acme = Acme({"consumer_byte_rate": 10})
+    acme.prod.answered(0, 2**31)
     acme.now = 61
-    assert acme.prod.answered(0, mutations=1) == 0
+    assert acme.prod.answered(0, 1) == 0
+
+
+def test_tombstones_may_double_a_full_namespace_and_no_more():
+    acme, size = Acme({"storage": 1000}), 10 << 20
+
+    def takes_tombstones_at(stored):
+        acme.prod.set("storage", stored)
+        acme.meters.check_storage()
+        return acme.prod.takes_tombstones()
+
+    assert [takes_tombstones_at(times * size) for times in (1, 2, 3, 2)] == [True, True, False, True]
+    acme.prod.set("storage", 0)
+    acme.meters.check_storage()
+    assert [takes_tombstones_at(stored) for stored in (1000, size)] == [True, False]
 
 
 def test_tenant_quota_counts_usage_on_all_nodes_and_namespaces_and_its_refusal_names_the_quota():

@@ -60,7 +60,7 @@ class Node:
         await plane.run(plane.replicas.ensure(image.topics["t"]))
         self.partition, self.sessions = plane.replicas.leader("t", 0), FetchSessions(count(1).__next__)
         self.stored, self.throttles, self.mutes = (0, {}), [], []
-        self.throttling = Throttling(Quotas(lambda: self.stored, rates), plane.clock, self, len)
+        self.throttling = Throttling(Quotas(lambda: self.stored, rates), plane.clock, self)
         self.handles = handles_of(plane.replicas, AtOnce(), throttling=self.throttling, limits=limits)
         writes = ProduceHandler(self.handles, Tasks())
         self.budget = MemoryBudget(1 << 20)
