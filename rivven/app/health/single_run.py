@@ -69,6 +69,12 @@ class CheckResult:
         )
 
 
+def _in_namespace(finding: Finding, name: str) -> Finding:
+    """Names a namespace that the reader has not chosen. The remedy's commands would act in `default`."""
+    remedy = finding.remedy.replace("`rivven ", f"`rivven --namespace {name} ")
+    return replace(finding, subject=f"{finding.subject} in {name}", remedy=remedy)
+
+
 async def run_check(
     check: HealthCheck, context: CheckContext, others: AsyncIterator[CheckContext]
 ) -> CheckResult:
@@ -83,7 +89,7 @@ async def run_check(
                 result.add(finding)
             async for other in others:
                 async for finding in check.find(other):
-                    result.add(replace(finding, subject=f"{finding.subject} in {other.call.chosen}"))
+                    result.add(_in_namespace(finding, other.call.chosen))
     except TimeoutError:
         _log.warning("the health check %s did not end in time", check.name)
         result.fail("the check timed out")
