@@ -38,6 +38,7 @@ from tests.shipped.earlier import (
     NINTH_RELEASE,
     RELEASED,
     TENTH_RELEASE,
+    TWELFTH_RELEASE,
     program_of,
 )
 from tests.shipped.tenants import api_of
@@ -60,7 +61,8 @@ class Release(NamedTuple):
     version: str
 
 
-PREVIOUS = Release(RELEASED, "0.9.3")
+PREVIOUS = Release(RELEASED, "0.10.0")
+TWELFTH = Release(TWELFTH_RELEASE, "0.9.3")
 ELEVENTH = Release(ELEVENTH_RELEASE, "0.9.2")
 TENTH = Release(TENTH_RELEASE, "0.9.1")
 NINTH = Release(NINTH_RELEASE, "0.9.0")
@@ -289,6 +291,8 @@ def count_wide_records(client: AnyNode) -> list[int]:
         pytest.param(
             PREVIOUS, 3, False, id="cluster-plain", marks=[pytest.mark.cluster, pytest.mark.nightly]
         ),
+        pytest.param(TWELFTH, 1, False, id="0.9.3-single", marks=pytest.mark.nightly),
+        pytest.param(TWELFTH, 3, True, id="0.9.3-cluster", marks=[pytest.mark.cluster, pytest.mark.nightly]),
         pytest.param(ELEVENTH, 1, False, id="0.9.2-single", marks=pytest.mark.nightly),
         pytest.param(ELEVENTH, 3, True, id="0.9.2-cluster", marks=[pytest.mark.cluster, pytest.mark.nightly]),
         pytest.param(TENTH, 1, False, id="0.9.1-single", marks=pytest.mark.nightly),

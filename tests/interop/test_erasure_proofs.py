@@ -12,7 +12,7 @@ from tests.conformance.key_sites import KeySite, at_vault, running_openbao
 from tests.conformance.keys_commands import KeysCommand
 from tests.interop.key_services import kms_section
 from tests.shipped.cluster import ShippedCluster
-from tests.shipped.earlier import RELEASED, program_of
+from tests.shipped.earlier import TWELFTH_RELEASE, program_of
 from tests.shipped.kms import OTHER_ACCOUNT, ScriptedKms, environment
 from tests.shipped.openbao import MANUAL
 from tests.shipped.scripted import ScriptedServer
@@ -143,7 +143,7 @@ def test_tenant_is_erased_beside_a_node_of_the_previous_release(kms, tmp_path):
         kms.aliases[f"alias/{name}"] = kms.make().arn
     kms.aliases["alias/global-1"] = kms.make_multi_region("REPLICA").arn
     cluster = ShippedCluster(tmp_path, 2, extra=section)
-    cluster[2].program = program_of(RELEASED, tmp_path)
+    cluster[2].program = program_of(TWELFTH_RELEASE, tmp_path)
     with cluster, admin_of(cluster[1]) as operator:
         for name in ("acme", "global"):
             make_tenant(cluster[1], name, key=f"alias/{name}-{{node}}")

@@ -7,7 +7,7 @@ from rivven.log.resume_point import RESUME_NAME
 from tests.conformance.client import Client, batch
 from tests.shipped.broker import ShippedBroker
 from tests.shipped.command import execute
-from tests.shipped.earlier import ELEVENTH_RELEASE, RELEASED, TENTH_RELEASE, program_of
+from tests.shipped.earlier import ELEVENTH_RELEASE, RELEASED, TENTH_RELEASE, TWELFTH_RELEASE, program_of
 
 QUICK = "from rivven.log import checkpoint\ncheckpoint.CHECKPOINT_SECONDS = 0.1"
 CHECK_AT_ONCE = "from rivven.log import damage_check\ndamage_check.FIRST_SECONDS = 0"
@@ -46,6 +46,7 @@ def test_start_after_a_kill_knows_the_producers_and_finds_skipped_damage_in_the_
     "commit",
     [
         RELEASED,
+        pytest.param(TWELFTH_RELEASE, marks=pytest.mark.nightly),
         pytest.param(ELEVENTH_RELEASE, marks=pytest.mark.nightly),
         pytest.param(TENTH_RELEASE, marks=pytest.mark.nightly),
     ],

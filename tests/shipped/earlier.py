@@ -9,8 +9,10 @@ from pathlib import Path
 
 import pytest
 
-RELEASED = "819aefff"
-"""0.9.3, which knows cluster level 11."""
+RELEASED = "6091f084"
+"""0.10.0, which knows cluster level 11."""
+TWELFTH_RELEASE = "819aefff"
+"""0.9.3, which also knows cluster level 11: it does not tell the other nodes its version."""
 ELEVENTH_RELEASE = "14eca8c7"
 """0.9.2, which also knows cluster level 11: it lists the batches that a start has skipped in a file."""
 TENTH_RELEASE = "172bf0f2"

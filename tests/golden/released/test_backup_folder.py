@@ -11,7 +11,14 @@ from tests.golden.released.backup_folder import configured
 from tests.golden.released.sites import HERE
 from tests.shipped.broker import ADMIN, unpack
 from tests.shipped.connection import Account
-from tests.shipped.earlier import EIGHTH_RELEASE, ELEVENTH_RELEASE, NINTH_RELEASE, RELEASED, TENTH_RELEASE
+from tests.shipped.earlier import (
+    EIGHTH_RELEASE,
+    ELEVENTH_RELEASE,
+    NINTH_RELEASE,
+    RELEASED,
+    TENTH_RELEASE,
+    TWELFTH_RELEASE,
+)
 
 
 @pytest.mark.slow
@@ -19,6 +26,7 @@ from tests.shipped.earlier import EIGHTH_RELEASE, ELEVENTH_RELEASE, NINTH_RELEAS
     "commit",
     [
         RELEASED,
+        pytest.param(TWELFTH_RELEASE, marks=pytest.mark.nightly),
         pytest.param(ELEVENTH_RELEASE, marks=pytest.mark.nightly),
         pytest.param(TENTH_RELEASE, marks=pytest.mark.nightly),
         pytest.param(NINTH_RELEASE, marks=pytest.mark.nightly),

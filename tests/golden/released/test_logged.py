@@ -19,6 +19,7 @@ from tests.shipped.earlier import (
     SEVENTH_RELEASE,
     SIXTH_RELEASE,
     TENTH_RELEASE,
+    TWELFTH_RELEASE,
 )
 
 
@@ -27,6 +28,7 @@ from tests.shipped.earlier import (
     "commit",
     [
         RELEASED,
+        pytest.param(TWELFTH_RELEASE, marks=pytest.mark.nightly),
         pytest.param(ELEVENTH_RELEASE, marks=pytest.mark.nightly),
         pytest.param(TENTH_RELEASE, marks=pytest.mark.nightly),
         pytest.param(NINTH_RELEASE, marks=pytest.mark.nightly),
@@ -61,6 +63,7 @@ def test_broker_replays_a_released_versions_wal_and_serves_records_missing_from_
         (NINTH_RELEASE, 2),
         (TENTH_RELEASE, 2),
         (ELEVENTH_RELEASE, 2),
+        (TWELFTH_RELEASE, 2),
         (RELEASED, 2),
     ],
 )

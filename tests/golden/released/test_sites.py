@@ -28,6 +28,7 @@ from tests.shipped.earlier import (
     SIXTH_RELEASE,
     TENTH_RELEASE,
     THIRD_RELEASE,
+    TWELFTH_RELEASE,
 )
 from tests.shipped.tenants import api_of
 from tests.shipped.waiting import until
@@ -43,6 +44,7 @@ ARCHIVES = [
     )
     for commit in (
         RELEASED,
+        TWELFTH_RELEASE,
         ELEVENTH_RELEASE,
         TENTH_RELEASE,
         NINTH_RELEASE,
