@@ -2,7 +2,10 @@
 
 Clients hash keys in two ways. librdkafka, and so the Python client, uses CRC32, and Java uses murmur2. A
 topic does not record which one its producers use, and adding partitions moves keys under both. A tombstone
-in the wrong partition deletes nothing, so in a doubt a person chooses.
+in the wrong partition deletes nothing, and a value there leaves the old one in a compacted topic for ever.
+
+`KeyEvidence.choose_partition` is the rule. Where it leaves a doubt, the console asks. The command cannot, so
+it refuses a tombstone, and writes a value by `prevailing_partitioner`.
 
 Only records with a value count as evidence, because a tombstone may itself have missed its key. This module
 does no I/O: the callers read the samples.
@@ -51,6 +54,8 @@ CONVINCING_ODDS = 1_000_000
 """A tombstone follows a partitioner only if the odds are this much against its fitting by chance. They matter
 where a mask has replaced the keys.
 """
+STRAY_SHARE = 0.1
+"""A partitioner still counts as the topic's if it fails to explain this share of the keys."""
 
 
 class KeySample(NamedTuple):
@@ -78,6 +83,29 @@ def refuted_partitioners(keys: Collection[bytes], partition: int, partitions: in
         for name, place in PARTITIONERS.items()
         if any(place(key, partitions) != partition for key in keys)
     ]
+
+
+def prevailing_partitioner(keys: Mapping[int, Collection[bytes]], partitions: int) -> str | None:
+    """Returns the partitioner that explains most of the keys, if it explains nearly all.
+
+    `keys` has at least one key, by partition.
+    """
+    strays = {name: _stray_share(place, keys, partitions) for name, place in PARTITIONERS.items()}
+    best = min(strays, key=strays.__getitem__)
+    return best if strays[best] <= STRAY_SHARE else None
+
+
+def _stray_share(
+    place: Callable[[bytes, int], int], keys: Mapping[int, Collection[bytes]], partitions: int
+) -> float:
+    """Returns the share of keys that a partitioner does not explain, even if partitions were added once."""
+    placed = [(key, number) for number, own in keys.items() for key in sorted(own)]
+    placed = placed[:: len(placed) // SAMPLED_KEYS + 1]
+    moved = [(key, number) for key, number in placed if place(key, partitions) != number]
+    # The remainder of a hash by 2**32 is the hash, which so is computed only once.
+    hashes = [(place(key, 2**32), number) for key, number in moved]
+    strays = min(sum(each % earlier != number for each, number in hashes) for earlier in range(1, partitions))
+    return strays / len(placed)
 
 
 @dataclass
@@ -114,6 +142,10 @@ class KeyEvidence:
         """Returns the key's partition, or None if a person must choose."""
         hashed, keys = self.hash_key(), sum(self.keys_by_partition.values())
         fitting = {partition for name, partition in hashed.items() if name not in self.refuted}
+        if self.holders and not is_tombstone:
+            # Of several, producers keep only those up to date that a partitioner gives today.
+            current = self.holders if len(self.holders) == 1 else self.holders & {*hashed.values()}
+            return min(current) if len(current) == 1 else None
         if self.holders:
             # Where no partitioner explains the keys, the unread records may hold this one too.
             is_certain = len(self.holders) == 1 and (self.is_complete or bool(fitting))

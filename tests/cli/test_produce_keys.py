@@ -8,9 +8,11 @@ from confluent_kafka import Producer
 from kafka.partitioner.default import murmur2
 
 from rivven_cli.exits import Exit
-from rivven_shared.key_placement import SAMPLE_BYTES
+from rivven_shared.key_placement import SAMPLE_BYTES, SAMPLED_KEYS
 from tests.cli.in_process import Terminal, quick_broker, run_command
 from tests.conformance.client import fresh
+from tests.conformance.web import web_of
+from tests.console.visitor import Visitor
 from tests.shipped import trail
 from tests.shipped.registry import user_with
 from tests.shipped.tenants import admin_of, make_tenant
@@ -210,3 +212,20 @@ def test_a_stray_key_does_not_change_the_partitioner(rivven):
     topic = topic_of(rivven, "murmur2")
     fill(rivven, topic, "crc32", [OLD])
     assert written(rivven, topic, f"--key {NEW} v") == place("murmur2", NEW)
+
+
+def test_command_and_console_put_a_value_where_they_have_seen_its_key(rivven, broker):
+    """An operator sets a flag, and a Java service then writes more than is sampled."""
+    topic, console = topic_of(rivven, "crc32", [OLD]), Visitor(web_of(broker))
+    fill(rivven, topic, "murmur2", [f"user-{number}" for number in range(4000)], bytes(SAMPLE_BYTES // 100))
+    assert written(rivven, topic, f"--key {OLD} off") == place("crc32", OLD)
+    stored = console.do("POST", f"/topics/{topic}/messages", key={"text": OLD}, value={"text": "on"})
+    assert stored["partition"] == place("crc32", OLD)
+    assert written(rivven, topic, f"--key {NEW} v") == place("murmur2", NEW)
+    assert "--partition" in rivven(f"produce {topic} --key {OLD} --tombstone", Exit.USAGE).err
+
+
+def test_value_joins_a_key_that_was_read_but_is_not_among_those_that_show_the_partitioner(rivven):
+    topic = topic_of(rivven, "murmur2", [f"user-{number}" for number in range(2 * PARTITIONS * SAMPLED_KEYS)])
+    fill(rivven, topic, "crc32", [OLD])
+    assert written(rivven, topic, f"--key {OLD} v") == place("crc32", OLD)

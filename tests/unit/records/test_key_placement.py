@@ -73,3 +73,19 @@ def test_key_with_values_in_two_partitions_needs_a_choice_until_one_has_its_tomb
     assert evidence_of(records).choose_partition(is_tombstone=True) is None
     assert "partitions 0, 2" in evidence_of(records).describe_doubt()
     assert evidence_of([*records, (0, SOUGHT, None)]).choose_partition(is_tombstone=True) == 2
+
+
+@pytest.mark.parametrize("partition", range(PARTITIONS))
+def test_value_joins_its_key_even_if_the_topic_was_not_read_whole_and_follows_no_partitioner(partition):
+    records = [*placed(by_murmur2), *placed(by_crc32), (partition, SOUGHT, b"old")]
+    evidence = evidence_of(records, is_complete=False)
+    assert evidence.choose_partition(is_tombstone=False) == partition
+    assert evidence.choose_partition(is_tombstone=True) is None
+
+
+def test_value_of_a_key_in_two_partitions_joins_the_only_one_that_a_partitioner_gives():
+    (former,) = set(range(PARTITIONS)) - {by_crc32(SOUGHT), by_murmur2(SOUGHT)}
+    moved = evidence_of([(former, SOUGHT, b"old"), *placed(by_crc32, [SOUGHT])])
+    assert moved.choose_partition(is_tombstone=False) == by_crc32(SOUGHT)
+    torn = evidence_of(placed(by_crc32, [SOUGHT]) + placed(by_murmur2, [SOUGHT]))
+    assert torn.choose_partition(is_tombstone=False) is None
