@@ -169,6 +169,21 @@ def test_schema_id_in_a_header_takes_precedence_over_the_payload_prefix():
         assert rules.seen((None, value, [*headers, ("__value_schema_id", prefixed(2, b"\0"))])) is None
 
 
+def test_validate_without_a_subject_overlooks_only_a_json_schema_in_a_header():
+    shapes = {1: shape("JSON", '{"required": ["id"]}'), 2: shape("AVRO", '"string"'), 3: shape("JSON", "{}")}
+
+    def named(number, value):
+        return None, value, [("__value_schema_id", prefixed(number, b""))]
+
+    plain = Rules(Validate(), shapes=shapes, subjects={})
+    assert plain.stored(named(1, b'{"other":1}')).value == b'{"other":1}'
+    for record in named(1, b"no JSON"), named(2, b"\2a"), prefixed(1, b'{"id":1}'):
+        assert plain.refusal(record)
+    assert Rules(Validate(), shapes=shapes, subjects={"t-value": (3,)}).refusal(named(1, b'{"id":1}'))
+    tagged = MaskField(when="write", tags=("PII",))
+    assert Rules(Validate(), tagged, shapes=shapes, subjects={}).refusal(named(1, b'{"id":1}'))
+
+
 def test_unmasked_key_keeps_its_schema_header_and_a_tokenised_key_loses_it():
     headers = [("__key_schema_id", b"\1" + guid_of(1))]
     options = {"shapes": {1: JSON}, "subjects": {}}
