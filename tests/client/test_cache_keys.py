@@ -8,6 +8,7 @@ import pytest
 import rivven_client
 from rivven_client import Refused, sync
 from rivven_client.admin.topics import describe_partitions
+from rivven_client.producer import cache_partitions
 from tests.cli.in_process import quick_broker
 from tests.conformance.client import fresh
 from tests.shipped.tenants import admin_of
@@ -117,3 +118,29 @@ def test_other_topics_keep_crc32_and_a_named_partition_opens_no_way_for_other_ke
     with sync.Producer(**login) as producer:
         for key in KEYS:
             assert producer.send("orders", b"v", key=key).partition == crc32(key.encode()) % 3
+
+
+@pytest.mark.parametrize("send", [by_asyncio, by_blocking_pipeline, by_transaction])
+async def test_cache_of_one_partition_takes_any_key(broker, login, send):
+    with admin_of(broker) as admin:
+        admin.create_cache(name := fresh("c"), timedelta(hours=1), partitions=1)
+    await send(f"cache.{name}", login)
+    with sync.Cache(name, **login, admin_url=broker.admin_url(), timeout_s=60) as cache:
+        broker.until(lambda: [cache.get(key) for key in KEYS] == [b"v"] * len(KEYS))
+
+
+def test_keys_are_refused_once_the_cache_has_grown(broker, login, monkeypatch):
+    monkeypatch.setattr(cache_partitions, "KNOWN_S", 0.2)
+
+    def is_refused():
+        try:
+            producer.send(topic, b"v", key="k")
+        except Refused:
+            return True
+        return False
+
+    with admin_of(broker) as admin, sync.Producer(**login) as producer:
+        admin.create_topic(topic := f"cache.{fresh('c')}", partitions=1)
+        assert not is_refused()
+        admin.add_partitions(topic, 2)
+        broker.until(is_refused)
