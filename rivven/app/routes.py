@@ -123,7 +123,7 @@ def all_routes(services: AdminServices, features: Features, document: OpenApiDoc
         *usage.routes(services.metadata, features.tenants.usage),
         *sharing.routes(),
         *bridge_consents.routes(services),
-        *data_rules.routes(services.metadata, features.data_rules),
+        *data_rules.routes(services.metadata, features.data_rules, features.transforms.warn_of_masks),
         *tiers.routes(services.kafka),
         *deleted_topics.routes(services, explainer),
         *erasure.routes(lambda: features.erasure.service),

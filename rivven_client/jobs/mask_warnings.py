@@ -34,7 +34,7 @@ KEEP_CONNECTION_S = 30.0
 
 
 _NOT_TOLD = "the broker does not tell of masks"
-_RESOURCE = "rivven:masks:"
+MASKS_RESOURCE = "rivven:masks:"
 _REMEDIES = {
     "read": "{topic} is masked for this login: grant it unmask on the rule, or lift the mask",
     "write": "{topic} is masked on write: lift the mask; stored jobs keep their masks",
@@ -136,7 +136,7 @@ class MaskWatch:
                 self._connection.refresh()
                 found = []
                 for topic in self._topics:
-                    told = topic_settings(self._connection, _RESOURCE + topic)[1]
+                    told = topic_settings(self._connection, MASKS_RESOURCE + topic)[1]
                     kinds = {told.get("masked"), "read" if told.get("masked.on.read") == "true" else None}
                     found += [text.format(topic=topic) for kind, text in _REMEDIES.items() if kind in kinds]
                 self._masks, self._asked_at = "; ".join(found), _now()

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections import deque
+from collections.abc import Sequence
 from functools import cached_property
 from typing import TYPE_CHECKING
 
@@ -17,7 +18,10 @@ from rivven.keys.secrets import WASM_SIGNING
 from rivven.telemetry.transform_metrics import TransformMetrics
 
 if TYPE_CHECKING:
+    from rivven.features.transforms.rights import TransformRights
     from rivven.features.transforms.wasm_modules import WasmService
+    from rivven.http.admin.routes import AdminRequest
+    from rivven.rules.rule import DataRule
 
 
 class TransformsFeature:
@@ -66,15 +70,25 @@ class TransformsFeature:
         """Returns why a transform's token is no longer valid, or None. `tenant` is None outside of
         tenants.
         """
+        if tenant is None:
+            return self._rights_in(None).token_problem(origin)
+        namespace = self._s.realms.of(origin.issuer)
+        return (
+            "its namespace is gone" if namespace is None else self._rights_in(namespace).token_problem(origin)
+        )
+
+    async def warn_of_masks(self, call: AdminRequest, rules: Sequence[DataRule]) -> list[str]:
+        """Returns a warning for each transform that these new or changed data rules would stop."""
+        if not (call.realm or self._s).metadata.image.of(Transforms).by_name:
+            return []
+        from rivven.features.transforms.mask_warnings import stopped_transform_warnings
+
+        return await stopped_transform_warnings(self._rights_in(call.realm), call, rules)
+
+    def _rights_in(self, namespace: Realm | None) -> TransformRights:
         from rivven.features.transforms.rights import TransformRights
 
+        if namespace is not None:
+            return TransformRights.of(namespace)
         s = self._s
-        if tenant is None:
-            root = TransformRights("", s.metadata, s.chain, s.roles, s.tokens, s.authentication.services)
-            return root.token_problem(origin)
-        namespace = s.realms.of(origin.issuer)
-        return (
-            "its namespace is gone"
-            if namespace is None
-            else TransformRights.of(namespace).token_problem(origin)
-        )
+        return TransformRights("", s.metadata, s.chain, s.roles, s.tokens, s.authentication.services)
