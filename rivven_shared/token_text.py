@@ -24,6 +24,12 @@ def is_token_id(text: str) -> bool:
     return _ID.fullmatch(text) is not None
 
 
+def token_id_of_user(user: str) -> str:
+    """Returns the id of the token for which a SCRAM user name stands, or ""."""
+    token_id = user.removeprefix(TOKEN_USER)
+    return token_id if token_id != user and is_token_id(token_id) else ""
+
+
 def format_token(token_id: str, secret: bytes) -> str:
     """Returns an API token's text, as clients send it. Raises ValueError for an id or a secret of the wrong
     size.

@@ -7,6 +7,7 @@ from collections.abc import Sequence
 
 from rivven_shared.names import WordError, stray_characters
 from rivven_shared.names.certificates import user_key
+from rivven_shared.token_text import token_id_of_user
 
 USER, GROUP, ROLE = "User", "Group", "Role"
 PRINCIPAL_TYPES = (USER, GROUP, ROLE)
@@ -62,6 +63,8 @@ def why_principal_never_matches(principal: str) -> str:
         return "" if kind == "user" else f"everybody is user:*; there is no wildcard for {kind}s"
     if _SECOND_PRINCIPAL.search(name):
         return f"{principal[:300]!r} is read as one name; write each principal separately"
+    if kind == "user" and token_id_of_user(name):
+        return f"{name} is the login of an API token, which acts as its owner; name the owner"
     if kind == "role" and not ROLE_NAME.fullmatch(name):
         return f"no role can be called {name[:300]!r}"
     return stray_characters(kind, name)

@@ -54,7 +54,9 @@ from rivven.rights.rbac import SCOPE_ENTRIES_MAX
 from rivven.rights.request_access import Access
 from rivven.text import is_address, token_id_in
 from rivven.types import CLUSTER_NAME, WILDCARD, Operation, Principal, ResourceType
+from rivven_shared.names.principals import USER, split_principal
 from rivven_shared.realms import data_realm
+from rivven_shared.token_text import token_id_of_user
 
 NAME_LENGTH_MAX = 2_048
 
@@ -91,7 +93,9 @@ class ExplainQuery(_Query):
     action: str = Field(max_length=100, description="produce, consume, ... or an operation of Kafka.")
     resource: str = Field(max_length=NAME_LENGTH_MAX, description="topic:NAME, group:NAME, cluster, ...")
     principal: str = Field(
-        default="", max_length=NAME_LENGTH_MAX, description="user:NAME or group:NAME; yourself by default."
+        default="",
+        max_length=NAME_LENGTH_MAX,
+        description="user:NAME, group:NAME, or a token's SCRAM user; yourself by default.",
     )
     groups: list[str] = Field(
         default=[], max_length=GROUPS_MAX, description="Groups the user would have from elsewhere."
@@ -300,8 +304,10 @@ class AuthzRoutes:
         _check_address(query.address)
         call, actions = self._parse_action_and_resource(call, query.action, query.resource)
         explainer = self._explainer(call)
-        if query.token_id:
-            subject, who = self._subject_of_token(call, query), None
+        if token_id := query.token_id or _token_id_of(query.principal):
+            subject, who = self._subject_of_token(call, token_id, query.address), None
+            if query.groups or (query.token_id and query.principal):
+                raise Problem(422, "a token acts as its owner: give no principal or groups with it")
         else:
             subject, who = await self._subject(call, query.principal, query.address, tuple(query.groups))
         changed = {
@@ -375,7 +381,10 @@ class AuthzRoutes:
 
     async def show(self, call: AdminRequest[object, ShowQuery]) -> ShowAnswer:
         query = call.query
-        subject, who = await self._subject(call, query.principal)
+        if token_id := _token_id_of(query.principal):
+            subject, who = self._subject_of_token(call, token_id), None
+        else:
+            subject, who = await self._subject(call, query.principal)
         explainer = self._explainer(call)
         effects, complete = _list_effects(explainer.effects(subject), EFFECTS_MAX)
         answer = ShowAnswer(
@@ -436,11 +445,11 @@ class AuthzRoutes:
         elif hidden:
             answer.left_out = [f"this leaves out {', '.join(hidden)}, {lacking}"]
 
-    def _subject_of_token(self, call: AdminRequest, query: ExplainQuery) -> Subject:
+    def _subject_of_token(self, call: AdminRequest, named: str, address: str = "") -> Subject:
         """Returns the subject of a login with an API token. Raises a problem if it could not log in."""
         tokens = (self._realms.root if call.realm is None else call.realm.authentication).tokens
         assert tokens is not None
-        token = tokens.lookup(token_id_in(query.token_id))
+        token = tokens.lookup(_token_id_of(named) or token_id_in(named))
         call.access.mark_self_service()
         if token is None or token.owner != call.subject.principal.plain:
             call.require(Operation.DESCRIBE, ResourceType.CLUSTER)
@@ -452,18 +461,16 @@ class AuthzRoutes:
             )
             if hidden:
                 raise forbidden_problem()
-        if query.principal or query.groups:
-            raise Problem(422, "a token acts as its owner: give no principal or groups with it")
         credential = Credential("token", token.token_id, token.version)
         if problem := tokens.no_longer_valid(credential, None, call.now_ms):
             raise Problem(409, f"the token can do nothing: {problem}")
         if token.namespace and tokens.realm_of(token) != call.chosen:
             raise Problem(409, f"the token acts only in the namespace it was made in, {token.namespace}")
-        if query.address and not in_ranges(query.address, token.allowed_cidrs):
-            raise Problem(409, f"the token cannot log in from {query.address}")
+        if address and not in_ranges(address, token.allowed_cidrs):
+            raise Problem(409, f"the token cannot log in from {address}")
         owner = replace(token.owner, realm=call.chosen)
         return tokens.subject_for_token(
-            token, replace(self._explainer(call).unprivileged_subject(query.address), principal=owner)
+            token, replace(self._explainer(call).unprivileged_subject(address), principal=owner)
         )
 
     async def _subject(
@@ -509,6 +516,12 @@ async def look_up_member(
     lookup = root_lookup if call.realm is None else call.realm.lookup
     who = await lookup.who_is(subject.principal.name)
     return _subject_of(who, explainer, "", ()), who.why_unknown
+
+
+def _token_id_of(principal: str) -> str:
+    """Returns the id of the API token whose SCRAM user is named, with or without `user:`, or ""."""
+    kind, name = split_principal(principal)
+    return token_id_of_user(name) if kind in ("", USER) else ""
 
 
 def _subject_of(who: Who, explainer: Explainer, address: str, further_groups: tuple[str, ...]) -> Subject:
