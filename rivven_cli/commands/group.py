@@ -69,6 +69,7 @@ def group() -> None:
 def list_(session: CliSession, streams: bool, output: str) -> None:
     """List groups."""
     from rivven_client.admin.groups import list_groups, share_and_streams_groups
+    from rivven_client.jobs.redrive_groups import purpose_of_share_group
 
     nodes = EveryNode(session, "streams-groups")
     if streams:
@@ -85,7 +86,12 @@ def list_(session: CliSession, streams: bool, output: str) -> None:
         except ClientFailed as failure:
             warn(f"share and streams groups are not listed: {failure.reason}")
         rows = [asdict(each) for each in sorted(found, key=lambda each: each.group)]
-    show_rows(output, [with_name_field(row, "group") for row in rows], ("group", "state", "kind"))
+    columns = ["group", "state", "kind"]
+    for row in rows:
+        if row["kind"] == "share" and (purpose := purpose_of_share_group(row["group"])):
+            row["purpose"] = purpose
+    columns += ["purpose"] if any("purpose" in row for row in rows) else []
+    show_rows(output, [with_name_field(row, "group") for row in rows], columns)
     nodes.report_missing_nodes()
 
 
@@ -275,11 +281,14 @@ group.add_command(reset_offsets)
 
 @group.command("delete")
 @click.argument("names", nargs=-1, required=True, shell_complete=groups)
+@click.option("--force", is_flag=True, help="Also a group that remembers which dead letters were sent back.")
 @yes_option
 @dry_run_option
 @output_option
 @pass_session
-def delete(session: CliSession, names: tuple[str, ...], yes: bool, dry_run: bool, output: str) -> None:
+def delete(
+    session: CliSession, names: tuple[str, ...], force: bool, yes: bool, dry_run: bool, output: str
+) -> None:
     """Delete groups that have no members, with their offsets.
 
     It checks all the groups first, and deletes none if one would be refused.
@@ -287,6 +296,11 @@ def delete(session: CliSession, names: tuple[str, ...], yes: bool, dry_run: bool
     from rivven_client.admin.groups import delete_group
 
     checked = {name: _check_deletion(session, name, dry_run=dry_run) for name in dict.fromkeys(names)}
+    for why in filter(None, (_why_keep(session, name, info) for name, info in checked.items())):
+        if not force:
+            hint = "trim its dead-letter topic first, or add --force"
+            raise CommandFailed(f"nothing was deleted: {why}", hint, Exit.REFUSED)
+        warn(f"warning: {why}")
     known = {name: info for name, info in checked.items() if info is not None}
     effects = {name: _describe_deletion(session, info) for name, info in known.items()}
     warn_of_effects([effect for own in effects.values() for effect in own])
@@ -321,6 +335,23 @@ def _check_deletion(session: CliSession, name: str, *, dry_run: bool) -> GroupIn
         if dry_run:
             raise unchecked.failure from None
         return None
+
+
+def _why_keep(session: CliSession, name: str, info: GroupInfo | None) -> str:
+    """Returns why a group is deleted only by force, or "". Without `info`, its name decides."""
+    from rivven_client.admin.topics import offset_bounds
+    from rivven_client.jobs.redrive_groups import LetterPosition, purpose_of_share_group, why_keep_share_group
+
+    if not purpose_of_share_group(name) or (info is not None and info.kind != "share"):
+        return ""
+    offsets, positions = _committed_offsets(info) if info else [], []
+    for topic in sorted({each.topic for each in offsets}):
+        own = [each for each in offsets if each.topic == topic]
+        starts, _ = offset_bounds(session.connection, topic, [each.partition for each in own])
+        positions += [
+            LetterPosition(each.committed, starts.get(each.partition), each.end, each.lag) for each in own
+        ]
+    return why_keep_share_group(name, positions)
 
 
 def _committed_offsets(info: GroupInfo) -> list[OffsetInfo]:

@@ -11,7 +11,7 @@ from typing import Any, Literal
 
 from pydantic import Field
 
-from rivven.api.offsets import LATEST
+from rivven.api.offsets import EARLIEST, LATEST
 from rivven.api.permissions import Filter, Reach
 from rivven.core.time_slices import current_time_slice, iterate_with_pauses
 from rivven.errors import ErrorCode
@@ -49,6 +49,7 @@ from rivven.protocol import messages as m
 from rivven.protocol.api import ApiKey
 from rivven.rights.explain import Explainer
 from rivven.types import Operation, PartitionByName, ResourceType
+from rivven_client.jobs.redrive_groups import LetterPosition, purpose_of_share_group, why_keep_share_group
 from rivven_shared.effects.jobs import AffectedJobs, JobPreview, JobQuery
 from rivven_shared.effects.offsets import (
     HAS_MEMBERS,
@@ -73,6 +74,12 @@ class GroupsQuery(SortedQuery):
 
 class NamedGroup(Input):
     group: Name
+
+
+class GroupDeletion(NamedGroup):
+    """With `force`, a group is deleted although it remembers which dead letters were sent back."""
+
+    force: bool = False
 
 
 class GroupQuery(NamedGroup, SortedQuery):
@@ -174,11 +181,30 @@ class GroupRoutes:
             causes=list(map(asdict, causes)),
             unchecked=unchecked,
             deletion_effects=list(map(asdict, deletion)),
+            why_keep=await self._why_keep(call, name) if call.query.deleting else "",
             may=rights(call, ResourceType.GROUP, call.stored(name)),
             member_count=None if members is None else len(members),
             members=[member.shown() for member in (members or [])[:MEMBERS_MAX]],
             items=[rows[at] | {"member": owner and owner.shown()} for at, owner in owners.items()],
         )
+
+    async def _why_keep(self, call: AdminRequest, name: str) -> str:
+        """Returns why a group is deleted only by force, or ""."""
+        consumers = self._consumers
+        if not purpose_of_share_group(name):
+            return ""
+        if not call.access.sees(Operation.DESCRIBE, ResourceType.GROUP, call.stored(name)):
+            return why_keep_share_group(name, [])
+        if not is_share(group := await consumers.find(call, name)):
+            return ""
+        begun = await consumers.positions_of(call, name, group)
+        lags, ends = await consumers.lags(call, {name: begun})
+        starts = await self._kafka.offsets(call, begun, EARLIEST)
+        positions = [
+            LetterPosition(offset, starts.get(at), ends.get(at), lags[name].get(at))
+            async for at, offset in iterate_with_pauses(begun.items())
+        ]
+        return why_keep_share_group(name, positions)
 
     async def _preview_deletion(
         self, call: AdminRequest[object, GroupQuery], topics: Iterable[str]
@@ -251,9 +277,14 @@ class GroupRoutes:
                     raise Problem(409, HAS_MEMBERS)
                 raise_on_error(entry)
 
-    async def delete(self, call: AdminRequest[NamedGroup]) -> None:
-        request = m.DeleteGroupsRequest(groups_names=[call.body.group])
-        node = self._consumers.coordinator(call, call.body.group)
+    async def delete(self, call: AdminRequest[GroupDeletion]) -> None:
+        name = call.body.group
+        # Kafka's request refuses and audits a caller without the permission.
+        may_delete = call.access.sees(Operation.DELETE, ResourceType.GROUP, call.stored(name))
+        if may_delete and not call.body.force and (why := await self._why_keep(call, name)):
+            raise Problem(409, f"nothing was deleted: {why}")
+        request = m.DeleteGroupsRequest(groups_names=[name])
+        node = self._consumers.coordinator(call, name)
         (result,) = (await self._kafka.send(call, ApiKey.DELETE_GROUPS, request, node)).results
         if result.error_code == ErrorCode.NON_EMPTY_GROUP:
             raise Problem(
@@ -289,6 +320,7 @@ def _summary(group: Any, topics: Collection[str], lag: int | None) -> dict[str, 
         "name": group.group_id,
         "state": group.group_state,
         "type": group.group_type.title(),
+        "purpose": purpose_of_share_group(group.group_id) if is_share(group) else "",
         "topics": sorted(topics)[:TOPICS_MAX],
         "topic_count": len(topics),
         "lag": lag,
@@ -316,7 +348,7 @@ def routes(kafka: InProcessClient, services: AdminServices, explainer: Explainer
             on.delete,
             "Delete",
             None,
-            NamedGroup,
+            GroupDeletion,
             status=204,
             relayed=True,
         ),
