@@ -166,7 +166,7 @@ def test_forms_trim_names_but_no_password(console, broker):
 def test_token_form_shows_how_a_scope_is_written(console):
     console.go("tokens")
     console.click("New token")
-    console.enter(name="mistyped", scope="topic:orders produce")
+    console.enter(name="mistyped", scope="topic:orders")
     console.click("Create")
     console.sees("as in topic:orders:produce")
     console.click("Cancel")

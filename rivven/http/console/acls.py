@@ -21,7 +21,7 @@ from rivven.protocol.api import ApiKey
 from rivven.rights.ineffective_denials import why_ineffective
 from rivven.types import WILDCARD, AclBinding, Operation
 from rivven_shared.names import never_matches
-from rivven_shared.names.principals import read_principal
+from rivven_shared.names.principals import read_principal, split_principal
 from rivven_shared.names.resources import why_acl_never_matches
 from rivven_shared.names.unknown_names import KnownNames
 
@@ -43,6 +43,10 @@ class StoredRule(Input):
     model_config = ConfigDict(str_max_length=2**15)
 
     rule: AclBinding
+
+
+class PrincipalQuery(Input):
+    principal: Word
 
 
 def routes(kafka: InProcessClient, names: NameSource) -> list[AnyRoute]:
@@ -115,6 +119,25 @@ def routes(kafka: InProcessClient, names: NameSource) -> list[AnyRoute]:
             revokes=True,
         ),
     ]
+
+
+def principal_route(names: NameSource) -> AnyRoute:
+    async def check_principal(call: AdminRequest[object, PrincipalQuery]) -> Raw:
+        """Says why nobody has a name. Pages ask before they save, since the change can make it known."""
+        kind, name = split_principal(call.query.principal)
+        unknown = None if name == WILDCARD else names_visible_to_caller(call, names).principal(kind, name)
+        return answer(unmatched=[unknown.as_clause(f"the {kind.lower()} '{{}}'")] if unknown else [])
+
+    return Route(
+        "GET",
+        "/principal",
+        Reach.NAMESPACE,
+        Permission(Operation.DESCRIBE),
+        check_principal,
+        "Whether a user or group is known",
+        JSON,
+        query=PrincipalQuery,
+    )
 
 
 def _acl_fields(rule: AclBinding) -> dict[str, str]:

@@ -129,6 +129,7 @@ def console_routes(
         *groups.routes(kafka, services, explainer),
         *dead_letters.routes(kafka, workers, rules),
         *acls.routes(kafka, services.names),
+        acls.principal_route(services.names),
         *quotas.routes(kafka, services.names),
         *transactions.routes(kafka),
     ]

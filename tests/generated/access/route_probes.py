@@ -285,6 +285,7 @@ def _of_the_consoles_other_pages():
         yield _page(f"GET /{page}", "describe-configs cluster")
     for page in ("acls", "history", "disks", "sessions", "audit", "audit/verification", "expiries"):
         yield _page(f"GET /{page}", "describe cluster")
+    yield _page("GET /principal", "describe cluster", query="principal=user:{name}")
     yield _page("DELETE /sessions/{id}", "alter cluster")
     yield _page("GET /token-owners", "create-tokens user:{name}", query="owners=User:{name}", shows="{name}")
 

@@ -66,14 +66,21 @@ export function filters(page, list, ...fields) {
 }
 
 // `content` gets the function that closes the dialog. The promise has the value given to that function.
-function dialog(style, title, content) {
+// Escape and another page only ask to close it. If `stays` returns true, it stays. Its argument is true for a page.
+function dialog(style, title, content, stays = () => false) {
   return new Promise((resolve) => {
     const close = (result) => {
       element.close();
       element.remove();
       resolve(result);
     };
-    const element = h(`dialog.${style}`, { "aria-label": title, onclose: () => close() }, h("h2", {}, title), content(close));
+    const listeners = {
+      onkeydown: (event) => event.key === "Escape" && stays(false) && event.preventDefault(),
+      // A browser has other ways to close a dialog, which a page cannot always prevent.
+      onclose: () => element.isConnected && (stays(false) ? element.showModal() : close()),
+      onleave: () => stays(true) || close(),
+    };
+    const element = h(`dialog.${style}`, { "aria-label": title, ...listeners }, h("h2", {}, title), content(close));
     document.body.append(element);
     element.showModal();
   });
@@ -83,35 +90,69 @@ export function show(title, ...content) {
   return dialog("wide", title, (close) => [content, h("footer", {}, button("Close", close))]);
 }
 
-// It stays open when the session ends, which a new password of one's own causes.
+// Only Done closes it. It also stays when the session ends, which a new password of one's own causes.
 export function showSecrets(title, content, width = "") {
   const warning = h("p", {}, "Copy it now. It is not stored and cannot be shown again.");
-  return dialog(`secret.${width}`, title, (close) => [warning, content, h("footer", {}, button("Done", close, "primary"))]);
+  return dialog(`secret.${width}`, title, (close) => [warning, content, h("footer", {}, button("Done", close, "primary"))], () => true);
 }
 
 export const showSecret = (title, secret) => showSecrets(title, copyable(secret));
 
-// Asks before `action` runs. The promise has its result or true, and undefined if it was cancelled.
+// A dialog that closes after Cancel would pass for a cancelled change. One that follows it at once tells the outcome.
+function showTooLate(title) {
+  const content = (close) => [h("p", {}, `“${title}” was carried out.`), h("footer", {}, button("Close", close, "primary"))];
+  setTimeout(() => document.querySelector("dialog") || dialog("", "Too late to cancel", content, (forPage) => forPage));
+}
+
+// Asks before `action` makes a change. The promise has its result or true, and undefined if it was cancelled.
 // The dialog stays open if the result is false. `other` is a further button.
+// Nothing closes the dialog while the action runs, because a request cannot be taken back. The action's second
+// argument says whether somebody has tried to, so that an action of many requests can end early.
 export function ask(title, content, verb, action, style = "primary", width = "", other = null) {
+  const waiting = h("div.problem", {});
+  let running = null;
+  function stays(forPage) {
+    if (!running) return false;
+    running.isCancelled = true;
+    running.isLeft ||= forPage;
+    fill(waiting, notice("warn", "The request is under way, and cannot be cancelled. Waiting for its outcome…")).scrollIntoView({ block: "nearest" });
+    return true;
+  }
   return dialog(width, title, (close) => {
-    const footer = h("footer", {}, button("Cancel", close), other, submit(verb, style));
-    const run = async (values) => {
-      const result = await action(values);
-      if (result !== false) close(result ?? true);
-    };
-    return form("stack", run, content, footer);
-  });
+    async function run(values) {
+      const own = (running = { isCancelled: false, isLeft: false });
+      try {
+        const result = await action(values, () => own.isCancelled);
+        if (result === false) return own.isLeft && close();
+        close(result ?? true);
+        if (own.isCancelled) showTooLate(title);
+      } catch (error) {
+        if (error.status !== 401) throw error;
+        close(); // The login page says that the session has ended.
+      } finally {
+        running = null;
+        fill(waiting);
+      }
+    }
+    const footer = h("footer", {}, button("Cancel", () => stays(false) || close()), other, submit(verb, style));
+    return form("stack", run, content, waiting, footer);
+  }, stays);
+}
+
+// Asks for the values of a request that changes nothing, so it can be cancelled at any time.
+export function askForPreview(title, content, action) {
+  return dialog("", title, (close) =>
+    form("stack", async (values) => close(await action(values)), content, h("footer", {}, button("Cancel", close), submit("Preview"))));
 }
 
 export const confirm = (title, text, verb, action) => ask(title, h("p", {}, text), verb, action, "danger");
 
-// Takes the answer to a new ACL or quota. The warning stays until the next one, or the next page.
+// Takes the answer to a new ACL, quota, token or grant. The warning stays until the next one, or the next page.
 export function warnOfUnmatched({ unmatched, left_out: leftOut = [] }) {
   document.querySelector("main > .unmatched")?.remove();
   const reasons = [...(unmatched.length ? [`it matches nothing: ${unmatched.join("; ")}`] : []), ...leftOut];
   if (!reasons.length) return;
   const warning = notice("warn", `Saved, but ${reasons.join("; ")}`);
   warning.classList.add("unmatched");
-  document.querySelector("main").prepend(warning);
+  document.querySelector("main")?.prepend(warning);
 }

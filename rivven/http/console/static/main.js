@@ -79,7 +79,7 @@ function pageOf(name, query, me, isOpen) {
 }
 
 function leave() {
-  for (const dialog of document.querySelectorAll("dialog:not(.secret)")) dialog.close();
+  for (const dialog of document.querySelectorAll("dialog")) dialog.dispatchEvent(new Event("leave"));
   const mine = ++visit;
   return () => mine === visit;
 }

@@ -1,7 +1,7 @@
 import { get, lookUp, send } from "../api.js";
 import { code, detail, facts, fill, h, heading, link, muted, notice, when } from "../elements.js";
 import { count, counted, UNKNOWN } from "../format.js";
-import { ask, checkbox, choice, show } from "../forms.js";
+import { ask, askForPreview, checkbox, choice, show } from "../forms.js";
 import { list } from "../views.js";
 
 const RESULTS = { sent: "Sent", duplicate: "Duplicates", other: "Of other groups or topics", gone: "Gone", invalid: "Invalid", skipped: "Skipped", listed: "Held for an erasure order", erased: "Erased" };
@@ -11,10 +11,10 @@ function outcome({ counts, notes, stopped }, sent) {
   return [counts && facts(Object.fromEntries(shown)), stopped && notice("warn", stopped), notes.length > 0 && h("pre", {}, notes.join("\n"))];
 }
 
-// Each request sends for a few seconds. Closing the dialog ends the run after the request that is under way.
-async function sendAll(request, progress) {
+// Each request sends for a few seconds. Cancel ends the run after the request that is under way.
+async function sendAll(request, progress, isCancelled) {
   const total = { counts: {}, notes: [] };
-  for (let more = true; more && progress.isConnected; ) {
+  for (let more = true; more; ) {
     const step = await send("POST", "/group/redrive", request).catch((error) => ({ stopped: error.message }));
     // Nobody knows how many letters a failed request has sent, so any count could be too low.
     if (!step.counts) return { notes: total.notes, stopped: step.stopped };
@@ -25,6 +25,7 @@ async function sendAll(request, progress) {
     total.notes = [...new Set([...total.notes, ...step.notes])];
     total.stopped = step.stopped;
     more = step.more;
+    if (more && isCancelled()) return { ...total, stopped: "You have cancelled the run. The other letters still wait." };
     fill(progress, `Sent so far: ${count(total.counts.sent ?? 0)}`);
   }
   return total;
@@ -36,7 +37,7 @@ async function redrive(group, { source, writable }) {
     checkbox("Permanently skip letters that are doubtful or cannot be sent back (--skip)", "skip"),
     checkbox("Send doubtful letters too, even if their records may have been erased (--force)", "force"),
   ];
-  const asked = await ask("Send dead letters back", fields, "Preview", async ({ topic, skip, force }) => {
+  const asked = await askForPreview("Send dead letters back", fields, async ({ topic, skip, force }) => {
     const request = { group, topic, source, skip: !!skip, force: !!force };
     return { request, plan: await lookUp("/group/redrive/plan", request) };
   });
@@ -49,7 +50,7 @@ async function redrive(group, { source, writable }) {
     outcome(plan, "Would be sent"),
     progress,
   ];
-  const total = await ask(`Send back to ${request.topic}?`, content, "Send back", () => sendAll({ ...request, ends: plan.ends }, progress), "danger", "wide");
+  const total = await ask(`Send back to ${request.topic}?`, content, "Send back", (_, isCancelled) => sendAll({ ...request, ends: plan.ends }, progress, isCancelled), "danger", "wide");
   if (total) await show(total.stopped ? "The run has stopped" : "The run is complete", outcome(total, "Sent"));
   return true;
 }

@@ -2,7 +2,7 @@ import { get, send } from "../api.js";
 import { effectList } from "../effects.js";
 import { button, code, detail, figures, fill, h, heading, href, link, muted, notice, section, table, toast, when } from "../elements.js";
 import { count, counted, duration, UNKNOWN } from "../format.js";
-import { ask, choice, field, show, showField } from "../forms.js";
+import { ask, askForPreview, checkbox, choice, field, show, showField } from "../forms.js";
 import { list, slice } from "../views.js";
 
 const TARGETS = [
@@ -27,7 +27,7 @@ function askForPlan(group) {
   const unlisted = group.topic_count - group.topics.length;
   const more = unlisted > 0 && detail(`Not offered here: ${counted(unlisted, "further topic")}. Use rivven group reset-offsets for those.`);
   const fields = [choice("Topic", "topic", group.topics), more, partition, target, number, moment];
-  return ask("Reset offsets", fields, "Preview", async ({ topic, partition, to, value, time }) => {
+  return askForPreview("Reset offsets", fields, async ({ topic, partition, to, value, time }) => {
     const plan = await get("/group/plan", { group: group.name, topic, partition, to, value: time ? Date.parse(time) : value });
     return { topic, ...plan };
   });
@@ -57,9 +57,13 @@ async function reset(group) {
 
 async function remove({ name, state }) {
   if (state !== "Empty") return show("Delete group", h("p", {}, "The group has members. Stop its consumers first."));
-  const { deletion_effects } = await get("/group", { group: name, deleting: true });
+  const { deletion_effects, why_keep: whyKeep } = await get("/group", { group: name, deleting: true });
   const effects = effectList(deletion_effects) ?? h("p", {}, "It has no offsets in the topics that you may see.");
-  return ask(`Delete ${name}?`, effects, "Delete", () => send("DELETE", "/group", { group: name }).then(() => (location.hash = href("groups"))), "danger");
+  const content = whyKeep ? [effectList([{ text: whyKeep }]), checkbox("Delete it although jobs may run again (--force)", "force")] : effects;
+  return ask(`Delete ${name}?`, content, "Delete", async ({ force }) => {
+    await send("DELETE", "/group", { group: name, force: !!force });
+    location.hash = href("groups");
+  }, "danger");
 }
 
 function members(group) {
@@ -107,7 +111,7 @@ export default function group(page) {
     fill(below, group.member_count != null && members(group));
     const share = group.type === "Share" && muted("In a share group, the committed offset is the first unfinished message. Later ones may be finished, and are no lag.");
     const summary = { Lag: count(group.lag), Kind: group.type, State: group.state, Members: count(group.member_count), Coordinator: `Node ${group.coordinator}` };
-    return { ...group, above: [figures(summary), group.jobs && jobStates(group), share, causes(group)] };
+    return { ...group, above: [Boolean(group.purpose) && h("p", {}, `This group ${group.purpose}.`), figures(summary), group.jobs && jobStates(group), share, causes(group)] };
   }
   const next = ({ topic, partition, committed }) => ({ name: topic, partition, start: "offset", offset: committed });
   const rows = list(load, [

@@ -1,5 +1,5 @@
 import { get } from "../api.js";
-import { badge, badges, heading, link, muted, notice } from "../elements.js";
+import { badge, badges, detail, heading, link, muted, notice } from "../elements.js";
 import { count } from "../format.js";
 import { filters, searchField } from "../forms.js";
 import { list } from "../views.js";
@@ -13,7 +13,7 @@ export function groupList(page, topic) {
     return { ...answer, above: answer.incomplete && notice("warn", "A coordinator does not answer, so groups may be missing.") };
   }
   const rows = list(load, [
-    ["Group", ({ name }) => link(name, "group", { name }), "", ""],
+    ["Group", ({ name, purpose }) => [link(name, "group", { name }), detail(purpose)], "", ""],
     !topic && ["Kind", ({ type }) => type],
     ["State", ({ state }) => badge(state, { Stable: "good", Empty: "" }[state] ?? "warn")],
     topic

@@ -1,6 +1,7 @@
 import { get, path, send, sendIfUnchanged } from "../api.js";
 import { badge, badges, button, code, heading, href, link, muted, section, toast } from "../elements.js";
-import { ask, confirm, field } from "../forms.js";
+import { ask, confirm, field, warnOfUnmatched } from "../forms.js";
+import { unmatchedPrincipal } from "../permissions.js";
 import { list, slice } from "../views.js";
 import { roleBody, roleFields, showLines } from "./roles.js";
 
@@ -39,8 +40,11 @@ export default async function role(page) {
   }).then(showRemaining).then((deleted) => {
     if (deleted) location.hash = href("roles");
   });
-  const grant = () => ask(`Grant ${name}`, field("To", "member", { required: true, placeholder: "user:alice or group:staff" }), "Grant",
-    ({ member }) => send("POST", `${route}/members`, { members: [member] }));
+  const grant = () => ask(`Grant ${name}`, field("To", "member", { required: true, placeholder: "user:alice or group:staff" }), "Grant", async ({ member }) => {
+    const unmatched = await unmatchedPrincipal(page.me, member);
+    const { warnings } = await send("POST", `${route}/members`, { members: [member] });
+    warnOfUnmatched({ unmatched, left_out: warnings });
+  });
   const revoke = ({ member }) => confirm(`Revoke ${name}?`, `${member} loses its permissions.`, "Revoke",
     () => send("DELETE", route + path`/members/${member}`)).then(showRemaining);
 

@@ -1,11 +1,11 @@
 import { get, Problem, send } from "../api.js";
 import { badge, badges, detail, h, heading, link, muted } from "../elements.js";
-import { lines, words } from "../format.js";
+import { lines } from "../format.js";
 import { ask, field, show } from "../forms.js";
+import { permissionOf } from "../permissions.js";
 import { list } from "../views.js";
 
 const PERMISSIONS_SHOWN = 5;
-const PERMISSION = /^("(?:[^"\\\0-\x1f]|\\["\\/bfnrt]|\\u[\da-fA-F]{4})*"|[^\s"]+)\s+(.+)$/;
 
 const described = ({ resource, actions }) =>
   `${actions.join(", ").replace("*", "anything")} on ${resource === "*" ? "everything" : resource}`;
@@ -15,10 +15,9 @@ const quoted = (resource) => (/[\s"\p{C}]/u.test(resource) ? JSON.stringify(reso
 const written = ({ resource, actions }) => `${quoted(resource)} ${actions.join(",")}`;
 
 function parsed(line) {
-  const found = line.match(PERMISSION);
+  const found = permissionOf(line);
   if (!found) throw new Problem(422, { detail: `this line is not a resource followed by its actions: ${line}` });
-  const [, resource, actions] = found;
-  return { resource: resource.startsWith('"') ? JSON.parse(resource) : resource, actions: words(actions) };
+  return found;
 }
 
 export const roleBody = (values) => ({ ...values, permissions: lines(values.permissions).map(parsed) });

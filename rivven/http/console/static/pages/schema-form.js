@@ -56,6 +56,7 @@ export default function schemaForm({ name, type, text = "", references = [] }, m
   let warned = null;
 
   async function check(values) {
+    fill(verdict.closest("form").lastElementChild); // The refusal of an earlier draft.
     tell(await lookUp("/subject/check", draftOf(values)).then((answer) => verdictOf(values.name, answer), (error) => notice("bad", error.message)));
     return false;
   }

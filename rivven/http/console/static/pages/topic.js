@@ -2,8 +2,9 @@ import { get, path, send } from "../api.js";
 import { effectList } from "../effects.js";
 import { button, figures, h, heading, href, link, notice, tabBar, toast } from "../elements.js";
 import { count, counted, duration, messageCount, rate, retention, size } from "../format.js";
-import { ask, choice, field, show, showField } from "../forms.js";
+import { ask, askForPreview, choice, field, show, showField } from "../forms.js";
 import { list, slice, view } from "../views.js";
+import { undoNotice } from "./deleted-topics.js";
 import { groupList } from "./groups.js";
 import messages from "./messages.js";
 import partitions from "./partitions.js";
@@ -25,7 +26,7 @@ async function remove({ name }, route, graceMs) {
     h("p", {}, graceMs ? `It can be restored for ${duration(graceMs)}, unless a disk fills.` : "All its messages are deleted. This cannot be undone."),
     field("Type the topic's name", "name", { required: true, pattern: name.replaceAll(".", "\\.") }),
   ];
-  return ask(`Delete ${name}?`, content, "Delete", () => send("DELETE", route).then(() => (location.hash = href("topics"))), "danger");
+  return ask(`Delete ${name}?`, content, "Delete", () => send("DELETE", route).then(() => (location.hash = href("topics", { deleted: name }))), "danger");
 }
 
 function askForCut(topic, route) {
@@ -39,7 +40,7 @@ function askForCut(topic, route) {
   cut.addEventListener("change", arrange);
   arrange();
   const fields = [choice("Partition", "partition", [["", "All"], ...Array(topic.partitions).keys()]), cut, offset, moment];
-  return ask("Delete messages", fields, "Preview", ({ partition, to, value, time }) =>
+  return askForPreview("Delete messages", fields, ({ partition, to, value, time }) =>
     get(`${route}/messages/plan`, { partition, to, value: time ? Math.max(0, Date.parse(time)) : value }));
 }
 
@@ -67,7 +68,14 @@ function grow(topic, route) {
 export default async function topic(page) {
   const { name, tab } = page.query;
   const route = path`/topics/${name}`;
-  const topic = await get(route);
+  let topic;
+  try {
+    topic = await get(route);
+  } catch (error) {
+    const undo = error.status === 404 && (await undoNotice(page, name));
+    if (!undo) throw error;
+    return [heading(name, error.message), undo];
+  }
   const loaded = [topic];
   const summary = view(async () => {
     const now = loaded.pop() ?? (await get(route));

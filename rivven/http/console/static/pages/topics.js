@@ -1,9 +1,10 @@
-import { get, path, Problem, send } from "../api.js";
+import { get, Problem, send } from "../api.js";
 import { askIfEffects } from "../effects.js";
-import { badges, button, h, heading, href, link, section, when } from "../elements.js";
+import { badges, button, h, heading, href, link } from "../elements.js";
 import { count, lines, messageCount, rate, retention, size } from "../format.js";
-import { ask, checkbox, choice, confirm, field, filters, searchField } from "../forms.js";
-import { list } from "../views.js";
+import { ask, checkbox, choice, field, filters, searchField } from "../forms.js";
+import { list, view } from "../views.js";
+import { deletedTopics, undoNotice } from "./deleted-topics.js";
 import { withUnit } from "./settings.js";
 
 const POLICIES = [["", "Default"], ["delete", "Delete old messages"], ["compact", "Keep the last of each key"], ["compact,delete", "Both"]];
@@ -44,37 +45,6 @@ function create() {
   }, "primary", "wide");
 }
 
-const WIDEN = "Restore even if somebody gains access";
-
-// The broker's refusal names the command's flag.
-function withCheckbox(error) {
-  error.message = error.message.replace("--allow-new-readers", `“${WIDEN}”`);
-  throw error;
-}
-
-const restore = ({ topic, id }) =>
-  ask(`Restore ${topic}?`, [
-    field("Name", "name", { required: true, value: topic, pattern: " *[\\w.\\-]{1,249} *", hint: "Up to 249 letters, digits, dots, hyphens and underscores." }),
-    checkbox(`${WIDEN} (administrators only)`, "widen"),
-  ], "Restore", async ({ name, widen }) => {
-    await send("POST", path`/v1/deleted-topics/${topic}/restore`, { id, name, ...(widen && { allow_new_readers: true }) }).catch(withCheckbox);
-    location.hash = href("topic", { name });
-  });
-
-const purge = ({ topic, id }) =>
-  confirm(`Purge ${topic}?`, "It cannot be restored afterwards.", "Purge", () => send("POST", path`/v1/deleted-topics/${topic}/purge`, { id }));
-
-function deleted() {
-  const rows = list((part) => get("/v1/deleted-topics", part), [
-    ["Topic", ({ topic }) => topic],
-    ["Partitions", ({ partitions }) => count(partitions), "number"],
-    ["Deleted", ({ deleted_ms }) => when(deleted_ms)],
-    ["Purged", ({ until_ms }) => when(until_ms)],
-    ["", (each) => [button("Restore", () => restore(each)), rows.button("Purge", () => purge(each))]],
-  ], "No deleted topics can be restored.");
-  return section("Deleted topics", rows);
-}
-
 const ownSettings = ({ settings }) => (settings ?? []).filter(({ own }) => own).map((each) => `${each.name}=${withUnit(each) ?? each.value}`);
 
 export default function topics(page) {
@@ -88,10 +58,12 @@ export default function topics(page) {
     ["Own settings", (topic) => badges(ownSettings(topic))],
   ], "No topics to show.", page);
   page.every(5, rows.reload);
+  const undo = page.query.deleted && view(() => undoNotice(page, page.query.deleted), null);
   return [
     heading("Topics", "Open a topic to read or produce messages.", page.me.creates_topics && button("New topic", create, "primary")),
+    undo,
     filters(page, rows, searchField(page, "Part of a name"), checkbox("Internal topics", "internal", page.query.internal)),
     rows,
-    page.me.grace_ms > 0 && deleted(),
+    page.me.grace_ms > 0 && deletedTopics(() => undo?.reload()),
   ];
 }
