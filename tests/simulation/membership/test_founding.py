@@ -4,10 +4,11 @@ import asyncio
 import itertools
 
 import pytest
+from msgspec.structs import replace
 
 from rivven.cluster.metadata.commands import CreateTopic
 from rivven.cluster.metadata.placement import ReplaceNode
-from tests.simulation.membership.machines import Disk
+from tests.simulation.membership.machines import Disk, PeerCalls
 from tests.simulation.membership.world import RECORDS, Host, World, simulated
 
 pytestmark = [pytest.mark.medium, pytest.mark.cluster]
@@ -170,3 +171,18 @@ def test_power_cut_during_cluster_bootstrap_results_in_exactly_one_cluster(besid
         if not was_cut:
             break
     assert fuse > 20
+
+
+def test_joining_node_takes_no_cluster_id_from_a_login_that_predates_its_peers_enrolment(monkeypatch):
+    async def scenario(world):
+        await world.grow(1)
+        handshake, early = PeerCalls.handshake, [True]
+
+        async def with_an_early_login(links, *arguments):
+            peer, answer = await handshake(links, *arguments)
+            return (replace(peer, cluster_id="") if early and early.pop() else peer), answer
+
+        monkeypatch.setattr(PeerCalls, "handshake", with_an_early_login)
+        await world.grow(2)
+
+    World().run(scenario)
