@@ -26,7 +26,7 @@ async def stopped_transform_warnings(
     async for name, transform in iterate_with_pauses(sorted(rights.transforms.by_name.items()), 1):
         current, topic = transform.current, transform.current.deployment.input
         masks = [mask for mask in cover.of(topic) if not is_listed(mask, current.masked)]
-        if not masks or rights.is_import(topic):  # An import is under its exporter's rules.
+        if not masks:
             continue
         is_visible = call.access.sees(Operation.DESCRIBE, ResourceType.GROUP, call.stored(group_of(name)))
         if not is_visible or isinstance(token := rights.token_of(current), str):
