@@ -57,6 +57,41 @@ def test_runner_unit_is_valid_and_hardened(tmp_path):
     assert all(name in installing for name in (HOME, *confinement.values(UNIT, "User")))
 
 
+def test_transforms_guide_works_in_a_tenant(tmp_path):
+    broker = DevBroker(tmp_path)
+    broker.environment["XDG_CONFIG_HOME"] = str(tmp_path / "config")
+
+    def alice(script):
+        as_alice = 'rivven() { command rivven --command-config acme/client.properties "$@"; }'
+        return operator.types(f"{as_alice}\n{script}")
+
+    def commands(transcript):
+        return "\n".join(line[2:] for line in transcript.splitlines() if line.startswith("$ "))
+
+    def outputs():
+        return alice("rivven consume redacted --from-beginning --exit-at-end").splitlines()
+
+    with broker:
+        operator = Stranger(broker)
+        operator.types("rivven tenant create acme --admin alice --client-dir acme")
+        (tmp_path / "redact.wasm").write_bytes(guests.copy())
+        alice(commands(section("A first module")[1]))
+        file, _, produce, _ = section("Start a runner")
+        config = yaml.safe_load(file)
+        config["transforms"]["cluster_id"] = json.loads(alice("rivven cluster describe -o json"))[
+            "cluster_id"
+        ]
+        operator.saves("connect.yaml", yaml.safe_dump(config))
+        admin_port = str(broker.ready["admin"]).rpartition(":")[2]
+        alice(section("Run it as a service")[0].replace(":9094", f":{admin_port}"))
+        for login in "acme/client.properties", "runner.properties":
+            check = f"rivven connect --config connect.yaml --command-config {login} --check"
+            assert "the pins are" in operator.types(check)
+        with service(tmp_path):
+            alice(commands(produce))
+            until(outputs, 90, (tmp_path / "runner.log").read_text)
+
+
 @pytest.mark.nightly
 def test_transforms_guide_runs_a_service_rolls_back_sends_dead_letters_again_and_replays(tmp_path):
     required("systemd-analyze")

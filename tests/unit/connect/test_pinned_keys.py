@@ -3,9 +3,11 @@
 import hashlib
 import json
 import os
+from types import SimpleNamespace
 
 import pytest
 
+from rivven.api.cluster_ids import shown_cluster_id
 from rivven.config.errors import ConfigError
 from rivven_connect.config import TransformTrust
 from rivven_connect.pinned_keys import Pins
@@ -32,11 +34,9 @@ def module(code=CODE, key=KEY, cluster="here", realm="acme/prod"):
     return code + signatures.countersignature(key, "clean", 1, digest, of_vendor, cluster, realm)
 
 
-def pins_in(directory):
+def pins_in(directory, cluster_id="here", realm="acme/prod"):
     (directory / "key").write_text(signatures.public_pem(signatures.public_key_of(KEY)))
-    return Pins(
-        TransformTrust("here", str(directory / "key"), state_dir=str(directory / "state")), "acme/prod"
-    )
+    return Pins(TransformTrust(cluster_id, str(directory / "key"), state_dir=str(directory / "state")), realm)
 
 
 def restarted(pins, directory):
@@ -94,6 +94,38 @@ def test_transform_runner_remembers_deployment_serials_and_rotated_signing_keys_
     for serial, given in ((4, statement(serial=4)), (5, statement(STRANGER))):
         with pytest.raises(SignatureRefused):
             pins.deployment("clean", serial, given)
+
+
+def shown_to(realm, cluster="here"):
+    return shown_cluster_id(cluster, SimpleNamespace(prefix=realm and f"@{realm}.2/"))
+
+
+@pytest.mark.parametrize("login", ["acme/prod", ""], ids=["password", "token"])
+def test_id_that_a_namespace_is_shown_pins_its_cluster_and_itself(tmp_path, login):
+    def signed(realm, cluster="here"):
+        return statement(cluster_id=cluster, tenant=realm, shown_cluster_id=shown_to(realm, cluster))
+
+    pins = pins_in(tmp_path, shown_to("acme/prod"), login)
+    for foreign in signed("acme/prod", "there"), signed("acme/dev"), signed(""):
+        with pytest.raises(SignatureRefused, match="meant for another"):
+            pins.deployment("clean", 5, foreign)
+    deployment = pins.deployment("clean", 5, signed("acme/prod"))
+    assert pins.code(deployment, module()) == CODE
+    with pytest.raises(SignatureRefused, match="another tenant"):
+        pins.code(deployment, module(realm="acme/dev"))
+
+
+def test_clusters_own_id_admits_no_namespace_that_nothing_names(tmp_path):
+    with pytest.raises(SignatureRefused, match="another tenant"):
+        pins_in(tmp_path, realm="").deployment("clean", 5, statement(shown_cluster_id=shown_to("acme/prod")))
+
+
+def test_change_to_the_id_that_a_namespace_is_shown_allows_no_replay(tmp_path):
+    first = pins_in(tmp_path)
+    first.deployment("clean", 5, statement())
+    first.path.with_suffix(".lock").unlink()
+    with pytest.raises(SignatureRefused, match="outdated"):
+        pins_in(tmp_path, shown_to("acme/prod")).deployment("clean", 4, statement(serial=4))
 
 
 def test_transform_runners_that_share_a_directory_have_distinct_ids(tmp_path):
