@@ -20,11 +20,10 @@ from collections.abc import Iterator
 from typing import Any, NamedTuple
 
 from rivven_client.avro_format import whole_schema
-from rivven_client.formats.avro_resolution import NAMED, NO_MATCH, rank_match
+from rivven_client.formats.avro_resolution import NAMED, NO_MATCH, PRIMITIVES, rank_match
 
 Definition = dict[str, Any]
 
-_PRIMITIVES = ("null", "boolean", "int", "long", "float", "double", "bytes", "string")
 _CONTENTS = {"array": "items", "map": "values"}
 _FORM = ("type", "size", "logicalType", "precision", "scale")
 """The members in which two named types must agree for one to read the other."""
@@ -52,30 +51,26 @@ class FlatSchema(NamedTuple):
 
 
 def flatten(whole: Any) -> FlatSchema:
+    """Takes a schema in which each name has a namespace, so that any type can refer to any other."""
     named: dict[str, Definition] = {}
 
     def walk(node: Any) -> Any:
         if isinstance(node, list):
             return list(map(walk, node))
         if isinstance(node, str):
-            return node if node in _PRIMITIVES else _in_a_namespace(node)
+            return node
         kind = node["type"]
         if kind in NAMED:
-            name = _in_a_namespace(node["name"])
-            named[name] = node | {"name": name}
+            name = node["name"]
+            named[name] = dict(node)
             if "fields" in node:
                 named[name]["fields"] = [field | {"type": walk(field["type"])} for field in node["fields"]]
             return name
         if member := _contents_of(node):
             return {"type": kind, member: walk(node[member])}
-        return node if kind in _PRIMITIVES and "logicalType" in node else walk(kind)
+        return node if kind in PRIMITIVES and "logicalType" in node else walk(kind)
 
     return FlatSchema(walk(whole), named)
-
-
-def _in_a_namespace(name: str) -> str:
-    """Avro cannot refer from within a namespace to a type without one, which a widened reader may need."""
-    return name if "." in name else f"_.{name}"
 
 
 class Reader:

@@ -34,6 +34,7 @@ class BlindSpots:
             *self._sealed_fields(),
             *self._unknown_schemas(),
             *self._doubtful_schemas(),
+            *self._misfits(),
             *self._other_spellings(),
             *self._change_events(),
         )
@@ -72,6 +73,15 @@ class BlindSpots:
                 yield (
                     f"{_shown(field)} is sealed by its producer, first at {_located(position)}; "
                     "the query sees only ciphertext there"
+                )
+
+    def _misfits(self) -> Iterator[str]:
+        for path in sorted(self._table.signs.misfits):
+            is_value = path[0] == "value"
+            if self._reads(path[1:]) if is_value else self._reads_column(path[:1]):
+                yield (
+                    f"{_shown(path[1:] if is_value else (f'_{path[0]}', *path[1:]))} has values that its "
+                    "column cannot hold, and is NULL there; `rivven consume --decode` shows them"
                 )
 
     def _unknown_schemas(self) -> Iterator[str]:

@@ -7,9 +7,11 @@ from __future__ import annotations
 
 import json
 import math
+import re
 from collections.abc import Iterable, Iterator, Mapping
 from contextlib import suppress
 from datetime import date, datetime
+from decimal import Decimal
 from itertools import accumulate, chain
 from operator import itemgetter
 from types import NoneType
@@ -42,7 +44,26 @@ MISFITS = (ValueError, TypeError, AttributeError, ArithmeticError, RecursionErro
 """What `column` raises for a value that its type cannot hold."""
 
 _SCALARS = {str: TEXT, float: pa.float64(), bool: pa.bool_()}
-_encode = msgspec.json.Encoder(decimal_format="number").encode
+_ZEROS_MAX = 1000
+"""A decimal that would need more zeros has an exponent in its text."""
+
+
+class Unfit:
+    """A value that Python cannot express, such as a time beyond the year 9999.
+
+    If it was written as a `number`, a column of text or JSON has that. No other column holds it.
+    """
+
+    def __init__(self, number: int | None = None) -> None:
+        self._number = number
+
+    def number(self) -> int:
+        if self._number is None:
+            raise ValueError("the value has no form in a column")
+        return self._number
+
+
+_encode = msgspec.json.Encoder(decimal_format="number", enc_hook=Unfit.number).encode
 
 
 def decoded_json(content: bytes) -> Any:
@@ -58,6 +79,18 @@ def decoded_json(content: bytes) -> Any:
     value = json.loads(content.decode())
     _encode(value)  # It refuses half a surrogate pair, which no column can hold.
     return value
+
+
+def decoded_document(content: bytes) -> Any:
+    """Decodes a payload of a JSON Schema, and raises what `decoded_json` does.
+
+    Half a character, which is left of an emoji in a text that was cut, stays as its escape.
+    """
+    try:
+        return decoded_json(content)
+    except (*MISFITS, msgspec.DecodeError):
+        text = json.dumps(json.loads(content.decode()), ensure_ascii=False)
+    return decoded_json(re.sub("[\ud800-\udfff]", lambda half: f"\\\\u{ord(half[0]):x}", text).encode())
 
 
 def values_at(objects: list[Any], name: Any) -> list[Any]:
@@ -200,12 +233,32 @@ def unique_names(names: Iterable[str], reserved: Iterable[str] = ()) -> list[str
     return found
 
 
-def column(values: list[Any], kind: Type) -> pa.Array:
-    """Builds an Arrow array of the values, with a type that `to_duckdb_type` has returned. Raises one of
-    MISFITS.
+def column(values: list[Any], kind: Type, misfits: set[Path] | None = None, path: Path = ()) -> pa.Array:
+    """Builds an Arrow array of the values at a path, with a type that `to_duckdb_type` has returned.
+
+    A value that its type cannot hold becomes null, at any depth, and its path is added to `misfits`.
+    Without that set, it raises one of MISFITS.
     """
+    try:
+        return _array(values, kind, misfits, path)
+    except MISFITS:
+        if misfits is None:
+            raise
+    misfits.add(path)
+    return _array([each if _fits(each, kind) else None for each in values], kind, misfits, path)
+
+
+def _fits(value: Any, kind: Type) -> bool:
+    try:
+        _array([value], kind, set(), ())
+    except MISFITS:
+        return False
+    return True
+
+
+def _array(values: list[Any], kind: Type, misfits: set[Path] | None, path: Path) -> pa.Array:
     if types.is_nested(kind):
-        return _nested_array(values, kind)
+        return _nested_array(values, kind, misfits, path)
     if kind == JSON:
         return kind.wrap_array(pa.array([None if each is None else _encode(each) for each in values], TEXT))
     try:
@@ -214,17 +267,20 @@ def column(values: list[Any], kind: Type) -> pa.Array:
         return pa.array([None if each is None else _convert_value(each, kind) for each in values], kind)
 
 
-def _nested_array(values: list[Any], kind: Type) -> pa.Array:
+def _nested_array(values: list[Any], kind: Type, misfits: set[Path] | None, path: Path) -> pa.Array:
     nulls = pa.array([each is None for each in values], pa.bool_())
     values = [{} if each is None else each for each in values]
     if types.is_struct(kind):
-        inner = [column(values_at(values, name), of) for name, of in fields_of(kind).items()]
+        inner = [
+            column(values_at(values, name), of, misfits, (*path, name))
+            for name, of in fields_of(kind).items()
+        ]
         return pa.StructArray.from_arrays(inner, fields=list(kind), mask=nulls)
     offsets = pa.array(list(accumulate(map(len, values), initial=0)), pa.int32())
     flat = list(chain.from_iterable(values))
     if types.is_list(kind):
-        return pa.ListArray.from_arrays(offsets, column(flat, kind.value_type), mask=nulls)
-    items = column(list(chain.from_iterable(map(dict.values, values))), kind.item_type)
+        return pa.ListArray.from_arrays(offsets, column(flat, kind.value_type, misfits, path), mask=nulls)
+    items = column(list(chain.from_iterable(map(dict.values, values))), kind.item_type, misfits, path)
     return pa.MapArray.from_arrays(offsets, column(flat, kind.key_type), items, mask=nulls)
 
 
@@ -235,6 +291,10 @@ def _convert_value(value: Any, kind: Type) -> Any:
         if types.is_temporal(kind):
             return (date if types.is_date(kind) else datetime).fromisoformat(value)
     elif kind == TEXT:
+        if isinstance(value, Unfit):
+            return str(value.number())
+        if isinstance(value, Decimal) and abs(value.adjusted()) < _ZEROS_MAX:
+            return f"{value:f}"
         if isinstance(value, bytes):
             return value.decode(errors="backslashreplace")
         if isinstance(value, float) and not math.isfinite(value):

@@ -12,18 +12,17 @@ from contextlib import suppress
 from copy import deepcopy
 from datetime import UTC
 from decimal import Decimal
-from functools import partial
 from operator import attrgetter
 from typing import Any, NamedTuple
 
 import pyarrow as pa
+from google.protobuf import json_format
 from google.protobuf.descriptor import FieldDescriptor as Field
-from google.protobuf.json_format import MessageToDict
 from google.protobuf.message import DecodeError
 from google.protobuf.message_factory import GetMessageClass
 
 from rivven_client.formats.protobuf_files import file_in, message_in
-from rivven_client.tables.columns import DEPTH_MAX, JSON, TEXT, TIME, Type, struct
+from rivven_client.tables.columns import DEPTH_MAX, JSON, MISFITS, TEXT, TIME, Type, Unfit, struct
 from rivven_client.tables.registered_schema import RegisteredSchema
 
 Reading = tuple[Type, Callable[[Any], Any]]
@@ -39,10 +38,33 @@ _SCALARS = {
     Field.CPPTYPE_DOUBLE: pa.float64(),
     Field.CPPTYPE_STRING: TEXT,
 }
-_AS_JSON: Reading = JSON, partial(MessageToDict, preserving_proto_field_name=True)
+
+
+def _or_unfit(convert: Callable[[Any], Any]) -> Callable[[Any], Any]:
+    """The library refuses to convert some messages, such as a time beyond the year 9999."""
+
+    def attempt(message: Any) -> Any:
+        try:
+            return convert(message)
+        except (*MISFITS, DecodeError, json_format.Error):
+            return Unfit()
+
+    return attempt
+
+
+def _to_json(message: Any) -> Any:
+    return json_format.MessageToDict(
+        message,
+        always_print_fields_with_no_presence=True,
+        preserving_proto_field_name=True,
+        descriptor_pool=message.DESCRIPTOR.file.pool,
+    )
+
+
+_AS_JSON: Reading = JSON, _or_unfit(_to_json)
 _WELL_KNOWN: dict[str, Reading] = {
-    "google.protobuf.Timestamp": (TIME, lambda time: time.ToDatetime(UTC)),
-    "google.protobuf.Duration": (pa.duration("us"), lambda span: span.ToTimedelta()),
+    "google.protobuf.Timestamp": (TIME, _or_unfit(lambda time: time.ToDatetime(UTC))),
+    "google.protobuf.Duration": (pa.duration("us"), _or_unfit(lambda span: span.ToTimedelta())),
     "google.protobuf.Struct": _AS_JSON,
     "google.protobuf.Value": _AS_JSON,
     "google.protobuf.ListValue": _AS_JSON,

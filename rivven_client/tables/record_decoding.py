@@ -1,4 +1,4 @@
-"""Decodes the keys, values and headers of a batch of records, and makes Arrow columns of them."""
+"""Decodes the keys, values and headers of a batch of records."""
 
 from __future__ import annotations
 
@@ -7,13 +7,12 @@ from contextlib import suppress
 from typing import Any
 
 import msgspec
-import pyarrow as pa
 from confluent_kafka import Message
 
 from rivven_client.formats.schema_ids import SchemaId, id_header, split_id
 from rivven_client.payloads.format import HEADER as SEALED_HEADER
 from rivven_client.records import raw_headers
-from rivven_client.tables.columns import MISFITS, Type, column, decoded_json
+from rivven_client.tables.columns import MISFITS, decoded_json
 from rivven_client.tables.schemas import TopicSchemas, Undecodable
 
 _ID_HEADERS = {id_header("key"), id_header("value")}
@@ -98,21 +97,3 @@ def decode_batch(
         except NOT_JSON:
             bad[index] = "its producer has encrypted it" if sealed else f"the {part} is no JSON object"
     return found
-
-
-def to_arrow_column(values: list[Any], kind: Type, bad: dict[int, str], start: int = 0) -> pa.Array:
-    """Makes an Arrow column of the values.
-
-    A value that its type cannot hold is found by halving, becomes null, and is noted in `bad`.
-    """
-    try:
-        return column(values, kind)
-    except MISFITS:
-        if half := len(values) // 2:
-            halves = (
-                to_arrow_column(values[:half], kind, bad, start),
-                to_arrow_column(values[half:], kind, bad, start + half),
-            )
-            return pa.concat_arrays(halves)
-        bad[start] = "a field is beyond the range of its column"
-        return column([None], kind)

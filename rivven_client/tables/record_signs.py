@@ -25,6 +25,8 @@ class RecordSigns:
         self.sealed: dict[Path, Position] = {}
         """The fields that a producer has encrypted. The empty path is the whole value."""
         self.unsent: dict[Path, Position] = {}
+        self.misfits: set[Path] = set()
+        """The fields with a value that their column cannot hold. These paths begin with the record's part."""
         self.truncation: Position | None = None
         self._last_seal: bytes | None = None
 

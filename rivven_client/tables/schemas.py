@@ -14,7 +14,7 @@ from rivven_client.failures import ClientFailed, FailureKind, WrongArgument
 from rivven_client.formats.registry import RegistryApi
 from rivven_client.formats.schema_ids import SchemaId, split_indexes
 from rivven_client.formats.schemas import import_optional
-from rivven_client.tables.columns import MISFITS, UNKNOWN, Type, decoded_json, merge_types, widen_type
+from rivven_client.tables.columns import MISFITS, UNKNOWN, Type, decoded_document, merge_types, widen_type
 from rivven_client.tables.json_schema import declared_type
 from rivven_client.tables.registered_schema import LASTING, RegisteredSchema
 
@@ -91,7 +91,7 @@ class TopicSchemas:
                     if schema.format == "JSON":
                         self.type = merge_types(self.type, declared_type(schema.text, schema.references))
                 if schema.format == "JSON":
-                    documents[index] = decoded_json(payload)
+                    documents[index] = decoded_document(payload)
             except ClientFailed:
                 raise
             except (*MISFITS, msgspec.DecodeError):
@@ -125,7 +125,7 @@ class TopicSchemas:
                 protobuf.note(latest)
         by_age = sorted(self._writers, key=self._age)
         for writer in reversed(by_age):
-            schema, kind, load = self._writers[writer], UNKNOWN, decoded_json
+            schema, kind, load = self._writers[writer], UNKNOWN, decoded_document
             with _unless_invalid():
                 if schema.format == "AVRO":
                     kind, load = avro.add(schema)

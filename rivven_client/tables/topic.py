@@ -10,7 +10,7 @@ import math
 import secrets
 from collections.abc import Generator, Iterator, Mapping
 from contextlib import closing, suppress
-from itertools import chain, islice
+from itertools import chain, islice, repeat
 from types import NoneType
 from typing import Any, NamedTuple
 from uuid import UUID
@@ -40,7 +40,6 @@ from rivven_client.tables.record_decoding import (
     keys_values_headers,
     schema_ids,
     split_schema_id,
-    to_arrow_column,
     visible_headers,
 )
 from rivven_client.tables.record_signs import RecordSigns
@@ -393,8 +392,11 @@ class TopicTable:
             shown,
             *ids,
         ]
+        # Behind the value and the key, only the headers can have a value that does not fit.
+        paths = chain(self.roots, repeat(("headers",)))
         arrays = [
-            to_arrow_column(each, kind, bad) for each, kind in zip(cells, self.schema.types, strict=False)
+            columns.column(each, kind, self.signs.misfits, path)
+            for each, kind, path in zip(cells, self.schema.types, paths, strict=False)
         ]
         # The latest record of a key hides the earlier ones even if it is a tombstone or undecodable.
         latest = self.options.latest_per_key

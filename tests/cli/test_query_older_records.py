@@ -4,6 +4,7 @@ import json
 from datetime import date
 from decimal import Decimal
 from io import BytesIO
+from unittest.mock import ANY
 
 import fastavro
 import pytest
@@ -187,10 +188,13 @@ def test_protobuf_record_is_parsed_with_the_newest_message_type(topic):
     topic.protobuf(old, "0807 1001 1a070a016b12020802 220178 32020801")
     topic.protobuf(new)
     parts = [("k", {"width": 2, "state": "FRESH"})]
-    assert topic.rows() == [
-        {"count": 7, "state": "SHIPPED", "parts": parts, "tags": ["x"], "unset": 0, "next": '{"count":"1"}'}
+    [row] = topic.rows()
+    assert [row] == [
+        {"count": 7, "state": "SHIPPED", "parts": parts, "tags": ["x"], "unset": 0, "next": ANY}
         | {"cancelled": False, "rank": None, "card": None, "more": []}
     ]
+    zeros = {"state": "FRESH", "parts": {}, "tags": [], "unset": 0, "cancelled": False, "more": []}
+    assert json.loads(row["next"]) == {"count": "1"} | zeros
 
 
 def test_protobuf_record_keeps_what_the_newest_type_would_lose(topic):

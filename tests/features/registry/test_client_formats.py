@@ -7,6 +7,7 @@ import sys
 import threading
 from contextlib import contextmanager, suppress
 from datetime import date, timedelta
+from decimal import Decimal
 
 import pytest
 from confluent_kafka.schema_registry import SchemaRegistryClient, header_schema_id_serializer
@@ -122,6 +123,16 @@ def test_sdk_formats_and_confluent_serializers_read_each_others_records(
     )
     assert (first.value, first.headers) == (second.value, second.headers)
     assert theirs.get_versions(f"{topic}-value") == [1]
+
+
+def test_bare_decimal_has_the_bytes_that_confluents_serializer_writes(broker, login, theirs, topic):
+    price = json.dumps({"type": "bytes", "logicalType": "decimal", "precision": 10, "scale": 2})
+    send(login, topic, Avro(price), Decimal("5.12"))
+    context = SerializationContext(topic, MessageField.VALUE)
+    send(login, topic, None, AvroSerializer(theirs, price)((512).to_bytes(2), context))
+    ours, other = (each.value for each in broker.records(topic))
+    assert (ours, AvroDeserializer(theirs)(ours, context)) == (other, (512).to_bytes(2))
+    assert read(login, topic, Avro(), 2) == [Decimal("5.12")] * 2
 
 
 def test_sdk_reader_resolves_other_schema_versions_to_its_own_schema(login, topic):

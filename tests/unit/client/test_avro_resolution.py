@@ -7,7 +7,7 @@ from uuid import UUID
 
 import pytest
 
-from rivven_client import Avro
+from rivven_client import Avro, Refused
 
 DATE = {"type": "int", "logicalType": "date"}
 DECIMAL = {"logicalType": "decimal", "precision": 4, "scale": 2}
@@ -72,3 +72,50 @@ def test_default_has_its_logical_type(kind, given, read):
     assert resolve(writer, reader, {"id": 7}) == {"id": 7, "new": read}
     lists = ({"type": "array", "items": each} for each in (writer, reader))
     assert resolve(*lists, [{"id": 7}]) == [{"id": 7, "new": read}]
+
+
+@pytest.mark.parametrize("names", [("email", "contact"), ("contact", "email"), ("mail", "email", "contact")])
+def test_field_is_read_by_its_own_name_although_the_writer_also_has_its_alias(names):
+    writer = record("User", **dict.fromkeys(names, "string"))
+    reader = record("User", {"name": "contact", "type": "string", "aliases": ["email", "mail"]})
+    assert resolve(writer, reader, {name: name for name in names}) == {"contact": "contact"}
+    assert resolve(record("User", email="string"), reader, {"email": "renamed"}) == {"contact": "renamed"}
+
+
+def test_bytes_have_a_length_only_within_another_type():
+    price = {"type": "bytes", **DECIMAL}
+    assert Avro(price).encode(Decimal("1.00")) == b"d"
+    assert Avro({"type": "bytes", "connect.name": "Blob"}).encode(bytes(200)) == bytes(200)
+    assert Avro(record("Row", price=price)).encode({"price": Decimal("1.00")}) == b"\2d"
+    assert Avro(["null", price]).encode(Decimal("1.00")) == b"\2\2d"
+    for reader in (price | {"precision": 9}, ["null", price]):
+        assert resolve(price, reader, Decimal("5.12")) == Decimal("5.12")
+
+
+@pytest.mark.parametrize(
+    ("kind", "payload", "read"),
+    [
+        ({"type": "bytes", **DECIMAL}, b"\6\x12\xd6\x87", Decimal("12345.67")),
+        (DATE, b"\xfe\xff\xff\xff\x0f", 2**31 - 1),
+        ({"type": "string", "logicalType": "uuid"}, b"\0", ""),
+        ({"type": "bytes", **DECIMAL, "scale": 127}, b"\2\1", b"\1"),
+        ({"type": "fixed", "name": "Nothing", "size": 0}, b"", b""),
+    ],
+)
+def test_value_beyond_its_logical_type_is_read_as_it_was_written(kind, payload, read):
+    assert Avro().reader(json.dumps(record("Row", a=kind)), list)(payload) == {"a": read}
+
+
+@pytest.mark.parametrize(
+    "flaw", [default("int", "0"), default({"type": "bytes", **DECIMAL, "scale": 127}, "")]
+)
+def test_flaw_is_overlooked_in_a_writers_schema_and_refused_in_the_own(flaw):
+    flawed = record("Order", flaw, id="int")
+    assert Avro(record("Order", id="int")).reader(json.dumps(flawed), list)(b"\x0e\0") == {"id": 7}
+    with pytest.raises(Refused, match="not a valid Avro schema"):
+        Avro(flawed)
+
+
+@pytest.mark.parametrize("kind", ["bytes", {"type": "bytes", **DECIMAL}])
+def test_writer_may_omit_a_field_whose_default_is_bytes(kind):
+    assert Avro(record("Order", default(kind, "\u00ff"))).encode({}) == b"\2\xff"
