@@ -26,6 +26,8 @@ from rivven_shared.varints import uvarint
 _LOGICAL_TYPE = "rivven"
 _BARE_TYPES: dict[str, dict[str, Any]] = {"enum": {"symbols": ["A"]}, "fixed": {"size": 1}}
 _STRUCTURE = ("type", "name", "items", "values", "fields")
+_HINTS = {"__fastavro_parsed", "__named_schemas"}
+"""What fastavro adds to a schema. A program may have registered one with them."""
 
 
 def lacks_length(root: Any) -> bool:
@@ -45,10 +47,11 @@ def payload_reader(
     if reader is not None:
         reader = without_flaws(reader)
         hide_shadowed_fields(writer, reader)
-        reader = _parse(avro, reader, unfit)
+        reader = _parse(avro, _wrapped(reader), unfit)
         for field, default in converted_defaults(reader):
             field["default"] = default
-    read, writer = avro.schemaless_reader, _parse(avro, writer, unfit)
+    is_wrapped = reader is not None or not (isinstance(writer, dict) and "fields" in writer)
+    read, writer = avro.schemaless_reader, _parse(avro, _wrapped(writer) if is_wrapped else writer, unfit)
 
     def load(payload: bytes) -> Any:
         if is_bare:
@@ -57,7 +60,7 @@ def payload_reader(
         value = read(stream, writer, reader)
         if stream.tell() != len(payload):
             raise ValueError("extra bytes follow the end of the Avro value")
-        return value["value"]
+        return value["value"] if is_wrapped else value
 
     return load
 
@@ -94,12 +97,16 @@ def _in_a_namespace(name: str) -> str:
     return name if "." in name[1:] else f"_.{name.removeprefix('.')}"
 
 
-def _parse(avro: Any, whole: Any, unfit: Callable[[Any], Any]) -> Any:
-    """Parses a schema as the field `value` of a record, which changes no byte.
+def _wrapped(whole: Any) -> dict[str, Any]:
+    """Returns a schema as the field `value` of a record, which changes no byte.
 
-    fastavro would parse any other kind of schema again for each value, and then refuse it.
+    fastavro would parse any other kind of schema again for each value, and then refuse it. It also keeps a
+    copy of the outermost record, which would lack the aliases that resolving needs.
     """
-    root = {"type": "record", "name": "Rivven__Root", "fields": [{"name": "value", "type": whole}]}
+    return {"type": "record", "name": "Rivven__Root", "fields": [{"name": "value", "type": whole}]}
+
+
+def _parse(avro: Any, root: dict[str, Any], unfit: Callable[[Any], Any]) -> Any:
     parsed = avro.parse_schema(_bare(root))
     for node in nodes(parsed):
         for each in (node, *node.get("fields", ())):
@@ -118,7 +125,9 @@ def _bare(node: Any) -> Any:
 
 def _withhold(node: dict[str, Any]) -> dict[str, Any]:
     structure = {member: node[member] for member in _STRUCTURE if member in node}
-    return structure | {"withheld": {member: node[member] for member in node.keys() - structure.keys()}}
+    return structure | {
+        "withheld": {member: node[member] for member in node.keys() - structure.keys() - _HINTS}
+    }
 
 
 def _wrap_logical_type(node: dict[str, Any], readers: dict[str, Any], unfit: Callable[[Any], Any]) -> None:

@@ -10,7 +10,7 @@ import math
 import re
 from collections.abc import Iterable, Iterator, Mapping
 from contextlib import suppress
-from datetime import date, datetime
+from datetime import date, datetime, timedelta
 from decimal import Decimal
 from itertools import accumulate, chain
 from operator import itemgetter
@@ -261,6 +261,8 @@ def _array(values: list[Any], kind: Type, misfits: set[Path] | None, path: Path)
         return _nested_array(values, kind, misfits, path)
     if kind == JSON:
         return kind.wrap_array(pa.array([None if each is None else _encode(each) for each in values], TEXT))
+    if types.is_interval(kind):
+        return pa.array([None if each is None else _interval(each) for each in values], kind)
     try:
         return pa.array(values, kind)
     except MISFITS:
@@ -282,6 +284,13 @@ def _nested_array(values: list[Any], kind: Type, misfits: set[Path] | None, path
         return pa.ListArray.from_arrays(offsets, column(flat, kind.value_type, misfits, path), mask=nulls)
     items = column(list(chain.from_iterable(map(dict.values, values))), kind.item_type, misfits, path)
     return pa.MapArray.from_arrays(offsets, column(flat, kind.key_type), items, mask=nulls)
+
+
+def _interval(span: timedelta) -> tuple[int, int, int]:
+    """Returns months, days and nanoseconds. A result's nanoseconds overflow at 292 years, unlike its days."""
+    nanoseconds = span // timedelta(microseconds=1) * 1000
+    days = span.days if abs(nanoseconds) >> 63 else 0
+    return 0, days, nanoseconds - days * 86_400 * 10**9
 
 
 def _convert_value(value: Any, kind: Type) -> Any:

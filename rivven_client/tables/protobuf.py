@@ -64,7 +64,7 @@ def _to_json(message: Any) -> Any:
 _AS_JSON: Reading = JSON, _or_unfit(_to_json)
 _WELL_KNOWN: dict[str, Reading] = {
     "google.protobuf.Timestamp": (TIME, _or_unfit(lambda time: time.ToDatetime(UTC))),
-    "google.protobuf.Duration": (pa.duration("us"), _or_unfit(lambda span: span.ToTimedelta())),
+    "google.protobuf.Duration": (pa.month_day_nano_interval(), _or_unfit(lambda span: span.ToTimedelta())),
     "google.protobuf.Struct": _AS_JSON,
     "google.protobuf.Value": _AS_JSON,
     "google.protobuf.ListValue": _AS_JSON,

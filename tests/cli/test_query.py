@@ -236,8 +236,9 @@ def test_sql_query_merges_protobuf_records_of_different_schema_versions(site):
     site.send("proto", old.to_bytes(5) + b"\0" + full, new.to_bytes(5) + b"\2\x08")
     site.send("proto", b"\x38\x01", headers={"__value_schema_id": new.to_bytes(5) + b"\0"})
     query = site.query(f"SELECT {FIELDS} FROM proto")
+    zeros = '{"count":"0","parts":[],"kinds":{},"paid":false}'
     assert rows_of(query) == [
-        (7, datetime.fromtimestamp(1, UTC), [{"b": b"x"}], [(2, "B")], "{}", "1.5", False),
+        (7, datetime.fromtimestamp(1, UTC), [{"b": b"x"}], [(2, "B")], zeros, "1.5", False),
         (0, None, [], [], None, None, True),
     ]
     assert (str(query.schema.field("count").type), query.left_out[0].undecodable) == ("uint64", 1)

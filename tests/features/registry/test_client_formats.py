@@ -8,7 +8,9 @@ import threading
 from contextlib import contextmanager, suppress
 from datetime import date, timedelta
 from decimal import Decimal
+from io import BytesIO
 
+import fastavro
 import pytest
 from confluent_kafka.schema_registry import SchemaRegistryClient, header_schema_id_serializer
 from confluent_kafka.schema_registry.avro import AvroDeserializer, AvroSerializer
@@ -132,7 +134,13 @@ def test_bare_decimal_has_the_bytes_that_confluents_serializer_writes(broker, lo
     send(login, topic, None, AvroSerializer(theirs, price)((512).to_bytes(2), context))
     ours, other = (each.value for each in broker.records(topic))
     assert (ours, AvroDeserializer(theirs)(ours, context)) == (other, (512).to_bytes(2))
-    assert read(login, topic, Avro(), 2) == [Decimal("5.12")] * 2
+    # The changelog's steps for what earlier clients wrote: find the subject, and cut the length.
+    schemas = Admin(**login).registry.schemas(deleted=True)
+    assert [s["subject"] for s in schemas if s["schema"].startswith('{"type":"bytes"')] == [f"{topic}-value"]
+    fastavro.schemaless_writer(payload := BytesIO(), json.loads(price), Decimal("5.12"))
+    earlier = ours[:5] + payload.getvalue()
+    send(login, topic, None, earlier[:5] + earlier[6:])
+    assert read(login, topic, Avro(), 3) == [Decimal("5.12")] * 3
 
 
 def test_sdk_reader_resolves_other_schema_versions_to_its_own_schema(login, topic):

@@ -6,6 +6,7 @@ from decimal import Decimal
 from uuid import UUID
 
 import pytest
+from fastavro import parse_schema
 
 from rivven_client import Avro, Refused
 
@@ -119,3 +120,9 @@ def test_flaw_is_overlooked_in_a_writers_schema_and_refused_in_the_own(flaw):
 @pytest.mark.parametrize("kind", ["bytes", {"type": "bytes", **DECIMAL}])
 def test_writer_may_omit_a_field_whose_default_is_bytes(kind):
     assert Avro(record("Order", default(kind, "\u00ff"))).encode({}) == b"\2\xff"
+
+
+def test_schema_that_fastavro_has_parsed_is_as_good_as_its_text():
+    old, new = record("Order", id="int"), record("Order", default("bytes", "x"), id="int")
+    assert resolve(parse_schema(old), parse_schema(new), {"id": 7}) == {"id": 7, "new": b"x"}
+    assert resolve(parse_schema(old), None, {"id": 7}) == {"id": 7}
