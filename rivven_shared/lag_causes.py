@@ -207,16 +207,12 @@ def _describe_open_transaction(blocked: Sequence[PartitionLag]) -> Cause:
     name = next((each.transactional_id for each in blocked if each.transactional_id), None)
     subject = f"The open transaction {shlex.quote(name)}" if name else "An open transaction"
     blocked = [each for each in blocked if each.transactional_id == name]
-    end = "Otherwise it ends at its timeout, or when you abort it."
-    if (
-        not name
-    ):  # No coordinator knows one that a bridge has copied, or that an unclean election brings back.
-        end = "If no coordinator lists it, it has no timeout: end it with `abort` of kafka-transactions.sh."
     return Cause(
         "open_transaction",
         f"{subject} holds back consumers with read_committed in {_name_partitions(blocked)}.",
-        f"Have its producer commit or abort it. {end} A consumer with read_uncommitted is not held back:"
-        " check that it polls and commits.",
+        "Have its producer commit or abort it, or abort it yourself. Only one that its coordinator lists ends"
+        " at its timeout: abort any other with kafka-transactions.sh."
+        " A consumer with read_uncommitted is not held back: check that it polls and commits.",
         f"rivven transaction describe {shlex.quote(name)}" if name else "rivven transaction list",
     )
 
