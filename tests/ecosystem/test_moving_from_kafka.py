@@ -310,6 +310,7 @@ def test_share_group_of_kafka_keeps_its_start_offset_and_its_settings(manual, so
 
 def test_share_group_of_kafka_that_starts_at_latest_and_has_finished_nothing_skips_no_job(manual, source):
     source.create_topic("fresh")
+    source.write("fresh", ["oldest"])
     settings = source.connection.librdkafka(group_id="fresh", share_acknowledgement_mode="explicit")
     with closing(ShareConsumer(settings)) as consumer:
         consumer.subscribe(["fresh"])
@@ -322,7 +323,7 @@ def test_share_group_of_kafka_that_starts_at_latest_and_has_finished_nothing_ski
         source.write("fresh", ["waiting"])
         site = bridged(manual, source, "fresh")
         site.rivven("bridge", "promote", "b")
-    assert "early" in share_until(manual.broker.connection(), "fresh", "waiting")
+    assert share_until(manual.broker.connection(), "fresh", "waiting")[:2] == ["oldest", "early"]
 
 
 def test_share_group_whose_settings_kafka_hides_is_named_and_skips_no_waiting_record(manual, source):
