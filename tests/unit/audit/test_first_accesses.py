@@ -4,7 +4,7 @@ from dataclasses import replace
 
 import pytest
 
-from rivven.audit.decision_counts import HOUR_MS
+from rivven.audit.decision_counts import HOUR_MS, LINE_BYTES
 from rivven.audit.flood_guard import TrailBudget
 from rivven.audit.trail import TrailSettings
 from tests.unit.audit.world import ALICE, ALLOW, WRITE, MemorySink, memory_world
@@ -53,3 +53,15 @@ async def test_first_access_is_named_although_its_user_has_used_up_its_share_of_
     world.trail.decided(ALICE, SALARIES, ALLOW)
     await world.run()
     assert {"topic:*", "topic:salaries"} <= {event["resource"] for event in sink.events}
+
+
+async def test_first_accesses_to_invented_topics_take_one_share_of_the_trail_and_no_other():
+    world = await memory_world((sink := MemorySink(), True))
+    world.trail.guard.measured(TrailBudget(bound := 1 << 20, 0, 12 * HOUR_MS))
+    for number in range(400):
+        world.trail.decided(ALICE, WRITE._replace(resource_name=f"made-up-{number}"), ALLOW)
+    world.trail.decided(replace(ALICE, client_id="another"), WRITE._replace(resource_name="made-up-0"), ALLOW)
+    await world.run()
+    free_room = bound * 3 // 4
+    assert len(sink.events) * LINE_BYTES < free_room // 6
+    assert [event["resource"] for event in sink.events[-2:]] == ["topic:*", "topic:made-up-0"]
