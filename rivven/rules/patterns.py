@@ -4,17 +4,12 @@ from __future__ import annotations
 
 import re
 from collections.abc import Sequence
-from functools import cache
-from math import ceil
-from typing import TYPE_CHECKING, Any, Final, NamedTuple
+from typing import Any, Final, NamedTuple
 
 import re2
 
 from rivven.rules.builtin_patterns import BUILTIN_PATTERNS
-from rivven.rules.pii_common import AtLeast, Check
-
-if TYPE_CHECKING:
-    from mypy_extensions import i64
+from rivven.rules.pii_common import Check
 
 MATCHES_MAX: Final = 1_000
 """The most matches of one pattern in one string. The last match is extended to the end of the string.
@@ -25,9 +20,6 @@ of the text.
 _CHECKED_BYTES_MAX: Final = 128
 """Limit (JSON Schema and patterns): a PII match that is validated further, in bytes. Refusal: a longer match
 counts as a finding."""
-_SHORT_TEXT_BYTES: Final = 64
-"""Up to this size, a call of RE2 costs more than its search, so two shortcuts spare calls."""
-_FULL_WEIGHT: Final = 255
 
 # Group 1 matches the parts of a regex that are kept: literals and character classes. The other alternatives
 # match anchors and word boundaries.
@@ -59,7 +51,6 @@ def _re2_options(builtin: bool) -> Any:
 class _Lookup(NamedTuple):
     regex: str
     check: Check | None
-    needs: AtLeast | None
     hint: str
     builtin: bool
 
@@ -70,39 +61,12 @@ def _lookups_for_pattern(name: str, regex: str, checked: bool) -> list[_Lookup]:
         raise ValueError(f"pattern {name} needs a regex; built in are {', '.join(BUILTIN_PATTERNS)}")
     check = forms[0].check if forms and checked else None
     if regex:
-        return [_Lookup(regex, check, None, "", False)]
+        return [_Lookup(regex, check, "", False)]
     # The other spellings match too much to be used without their checks.
     return [
-        _Lookup(forms[0].regex, check, forms[0].needs, forms[0].hint, True),
+        _Lookup(forms[0].regex, check, forms[0].hint, True),
         *(_Lookup(*form, True) for form in forms[1:]),
     ]
-
-
-def _weights_for(lookups: list[_Lookup]) -> bytes:
-    """Returns a weight for each byte, such that a text with what one of the lookups needs has at least
-    `_FULL_WEIGHT`. What a user's own regex needs is not known, so then every byte has the full weight.
-    """
-    weights = [0] * 256
-    for lookup in lookups:
-        times, signs = lookup.needs or AtLeast(1, bytes(range(256)))
-        for byte in signs:
-            weights[byte] = max(weights[byte], ceil(_FULL_WEIGHT / times))
-    return bytes(weights)
-
-
-def _is_too_light(text: bytes, weights: bytes) -> bool:
-    """Whether a short text lacks what any match needs. Most names, words and small numbers do, and a call of
-    RE2 would cost many times as much as this loop.
-    """
-    size: i64 = len(text)
-    if size > _SHORT_TEXT_BYTES:
-        return False
-    weight: i64 = 0
-    at: i64 = 0
-    while at < size and weight < _FULL_WEIGHT:
-        weight += weights[text[at]]
-        at += 1
-    return weight < _FULL_WEIGHT
 
 
 def _merge_spans(spans: list[tuple[int, int, int]]) -> list[tuple[int, int, int]]:
@@ -116,14 +80,6 @@ def _merge_spans(spans: list[tuple[int, int, int]]) -> list[tuple[int, int, int]
     return sorted(joined)
 
 
-@cache
-def _whole_text_set(builtin_regex: str) -> Any:
-    whole = re2.Set.FullMatchSet(_re2_options(False))
-    whole.Add(builtin_regex)
-    whole.Compile()
-    return whole
-
-
 class _Search:
     """A compiled lookup, and the indexes of the patterns that share it."""
 
@@ -133,15 +89,9 @@ class _Search:
         self.builtin = lookup.builtin
         self._value_group: int = expression.groups if lookup.builtin else 0
         self.indexes = indexes
-        self._whole = _whole_text_set(lookup.regex) if lookup.builtin and not self._value_group else None
 
     def next_span(self, text: bytes, position: int) -> tuple[int, int] | None:
         """Returns the start and end of the value in the first match from `position` on."""
-        # Often a field holds nothing but the value. No match begins earlier or is longer than that one, and a
-        # set finds it in a fifth of the time of a search.
-        may_be_whole = position == 0 and len(text) <= _SHORT_TEXT_BYTES
-        if may_be_whole and self._whole is not None and self._whole.Match(text) is not None:
-            return 0, len(text)
         match = self._expression.search(text, position)
         return None if match is None else match.span(self._value_group)
 
@@ -164,7 +114,6 @@ class Matcher:
                     wanted[search] = []
                     self._searches.append(_Search(self._add(name, search), search, wanted[search]))
                 wanted[search].append(index)
-        self._weights = _weights_for(list(wanted))
         try:
             self._set.Compile()
         except re2.error:
@@ -192,7 +141,7 @@ class Matcher:
         """Returns (start, end, pattern index) for each match, in order. Matches of different patterns may
         overlap.
         """
-        candidates = None if _is_too_light(text, self._weights) else self._set.Match(text)
+        candidates = self._set.Match(text)
         if candidates is None:
             return []
         found: list[tuple[int, int, int]] = []

@@ -10,14 +10,11 @@ from typing import Final
 
 from rivven.rules.pii_common import (
     AFTER_LABEL,
-    ALPHANUMERIC,
     DASHES,
-    DIGITS,
     GAP,
     GAPS,
     RUN,
     SPACES,
-    AtLeast,
     Spelling,
     alphanumeric_run_ends,
     digits_of,
@@ -146,7 +143,6 @@ CREDIT_CARD: Final = (
         rf"{_CARD_START}(?:\d{{8,15}}|(?:[{SPACES}{DASHES}]\d{{3,6}}){{2,4}}"
         rf"|(?:{_CARD_GAP}\d{{4}}){{3}}(?:{_CARD_GAP}\d{{3}})?|{_CARD_GAP}\d{{6}}{_CARD_GAP}\d{{4,5}})",
         _match_card,
-        AtLeast(10, DIGITS),
         rf"\d{{15}}|{RUN}[017-9]*[2-6]\d{{11}}|\d{{4}}(?:{GAPS}|[.+_/])+\d{{3,}}(?:{GAPS}|[.+_/])+\d{{3}}",
     ),
 )
@@ -161,26 +157,22 @@ IBAN: Final = (
         # Banks also print the groups of the national account number.
         rf"|[{SPACES}][A-Za-z]{{0,4}}(?:[{SPACES}]?\d){{4}}(?:[{SPACES}]?{_ANY}){{6,26}})",
         _match_iban,
-        AtLeast(13, ALPHANUMERIC),  # Ignoring case, RE2 takes two signs beyond ASCII for K and S.
         rf"(?i:{'|'.join(_NUMERIC_IBANS)})(?:(?:{GAPS}|\.)*\d){{13}}"
         rf"|(?i:{'|'.join(_OTHER_IBANS)})[{SPACES}]?\d\d(?:{_ANY}{{12}}|(?:{GAPS}|\.)+{_ANY}{{4}}(?:{GAPS}|\.)"
         rf"|[{SPACES}][A-Za-z]{{0,4}}(?:[{SPACES}]?\d){{4}})",
     ),
 )
 
-_NINE_DIGITS: Final = AtLeast(9, DIGITS)
 SSN: Final = (
-    Spelling(rf"\d{{3}}[{DASHES}]\d{{2}}[{DASHES}]\d{{4}}", _match_ssn, _NINE_DIGITS),
+    Spelling(rf"\d{{3}}[{DASHES}]\d{{2}}[{DASHES}]\d{{4}}", _match_ssn),
     Spelling(
         rf"\d{{3}}(?:[{SPACES}]\d{{2}}[{SPACES}]|\.\d{{2}}\.| - \d{{2}} - )\d{{4}}",
         _match_standalone_ssn,
-        _NINE_DIGITS,
     ),
     Spelling(
         rf"(?i:\bssn|social security)(?i:{AFTER_LABEL}(?:number|no|is)){{0,2}}{AFTER_LABEL}"
         rf"(\d{{3}}{GAP}?\d{{2}}{GAP}?\d{{4}})",
         _match_ssn,
-        _NINE_DIGITS,
         "(?i:ssn|social security)",
     ),
 )

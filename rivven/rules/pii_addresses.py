@@ -6,7 +6,7 @@ import ipaddress
 import re
 from typing import Final
 
-from rivven.rules.pii_common import AtLeast, Spelling, is_within_number, text_before
+from rivven.rules.pii_common import Spelling, is_within_number, text_before
 
 # Endings of files and of systemd's units. None of them is a top-level domain.
 _FILE_ENDINGS: Final = re.compile(
@@ -102,21 +102,18 @@ EMAIL: Final = (
         rf"(?:{_LOCAL}|{_UNSPACED}+)@"
         rf"(?:{_HOST}|{_UNSPACED}+\.(?:{_UNSPACED}{{2,3}}|[A-Za-z]{{2,}}))",
         _match_email,
-        AtLeast(1, b"@"),
         rf"@{_HOST_HINT}",
     ),
-    Spelling(rf"(?:[A-Za-z0-9._-]|%2[7Bb])+%40{_HOST}", _match_email, AtLeast(1, b"%"), rf"%40{_HOST_HINT}"),
+    Spelling(rf"(?:[A-Za-z0-9._-]|%2[7Bb])+%40{_HOST}", _match_email, rf"%40{_HOST_HINT}"),
 )
 
 _HEX: Final = "[0-9A-Fa-f]{1,4}"
 _IPV4: Final = r"\d{1,3}(?:\.\d{1,3}){3}"
 _IP_HINT: Final = r"\d\.\d+\.\d+\.\d|(?::[[:xdigit:]]+){7}|[[:xdigit:]]::|::[Ff]{4}"
-_TWO_SEPARATORS: Final = AtLeast(2, b".:")
 IP_ADDRESS: Final = (
     Spelling(
         rf"{_IPV4}|(?:{_HEX}:){{7}}{_HEX}|(?:{_HEX}:){{1,6}}(?::{_HEX}){{1,6}}",
         _match_ip_address,
-        _TWO_SEPARATORS,
         _IP_HINT,
     ),
     # A prefix, and IPv4 within IPv6
@@ -124,7 +121,6 @@ IP_ADDRESS: Final = (
         rf"[23Ff][0-9A-Fa-f]{{3}}:(?:{_HEX}:){{1,6}}:|(?:{_HEX}(?::{_HEX}){{0,4}})?::(?:{_HEX}:){{0,4}}{_IPV4}"
         rf"|::[Ff]{{4}}:{_HEX}:{_HEX}",
         _match_ip_address,
-        _TWO_SEPARATORS,
         _IP_HINT,
     ),
 )

@@ -17,13 +17,6 @@ next number. A check reads a bounded part of the text, so that the time stays li
 """
 
 
-class AtLeast(NamedTuple):
-    """A condition on a text: at least `times` of its bytes are among `signs`."""
-
-    times: int
-    signs: bytes
-
-
 class Spelling(NamedTuple):
     """One way of writing a kind of personal data. If the regex has a group, the group is the value and the
     rest is its label.
@@ -31,11 +24,6 @@ class Spelling(NamedTuple):
 
     regex: str
     check: Check
-    needs: AtLeast
-    """What every text has in which this spelling is found. A short text with less is not searched.
-
-    A pattern's first spelling can be used without its check, so there the regex alone must ensure this.
-    """
     hint: str = ""
     """A simpler regex that matches inside every match of the full regex, for the prefilter over raw bytes.
 
@@ -53,10 +41,8 @@ GAPS: Final = rf"[\s{SPACES}{DASHES}]"
 RUN: Final = r"(?:\b|[A-Za-z_])"
 AFTER_LABEL: Final = rf"""[\s{SPACES}.:=#"'_-]{{0,5}}"""
 
-DIGITS: Final = b"0123456789"
-ALPHANUMERIC: Final = bytes(byte for byte in range(256) if bytes([byte]).isalnum())
-
 _REACH: Final = 40
+_ALPHANUMERIC: Final = bytes(byte for byte in range(256) if bytes([byte]).isalnum())
 _GROUP: Final = re.compile(rb"[0-9A-Za-z]+")
 _NO_DIGITS: Final = bytes(byte for byte in range(256) if not 48 <= byte <= 57)
 _HEX_DIGITS: Final = b"0123456789abcdefABCDEF"
@@ -81,7 +67,7 @@ def alphanumeric_run_ends(text: bytes, start: int, end: int) -> list[int]:
 def rest_of_word(text: bytes, start: int, end: int) -> tuple[bytes, bytes]:
     """The letters and digits that touch the match on its left and on its right."""
     left, right = text_before(text, start, _REACH), text[end : end + _REACH]
-    return left[len(left.rstrip(ALPHANUMERIC)) :], right[: len(right) - len(right.lstrip(ALPHANUMERIC))]
+    return left[len(left.rstrip(_ALPHANUMERIC)) :], right[: len(right) - len(right.lstrip(_ALPHANUMERIC))]
 
 
 def is_hex(word: bytes) -> bool:

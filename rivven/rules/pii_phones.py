@@ -10,10 +10,8 @@ from typing import Final
 from rivven.rules.pii_common import (
     AFTER_LABEL,
     DASHES,
-    DIGITS,
     RUN,
     SPACES,
-    AtLeast,
     Spelling,
     alphanumeric_run_ends,
     digits_of,
@@ -96,20 +94,17 @@ _LABEL: Final = (
 _LABEL_HINT: Final = r"(?i:phone|t[eé]l|fono?|mobile|fax|sapp|number|n[or]|is| at| on)"
 _INTERNATIONAL: Final = rf"\+[1-9](?:[{SPACES}{DASHES}()./]*\d){{5}}"
 _LOCAL: Final = rf"\d{{3}}(?:\){_BREAK}?|{_BREAK_OR_DOT})\d{{3}}{_BREAK_OR_DOT}\d{{4}}"
-_SEVEN_DIGITS: Final = AtLeast(7, DIGITS)
 
 PHONE: Final = (
     Spelling(
         rf"(?:\(\+[1-9]\d{{0,2}}\){_BREAK}?\d|\+[1-9])(?:{_BETWEEN}\d){{6,14}}"
         rf"|(?:\(\d{{3}}\){_BREAK}?|\d{{3}}[{DASHES}.])\d{{3}}{_BREAK_OR_DOT}\d{{4}}",
         _match_phone,
-        _SEVEN_DIGITS,
         rf"{_INTERNATIONAL}|{_LOCAL}",
     ),
     Spelling(
         rf"\+[1-9]{_DIGIT}{{0,5}}(?:\.|{_SPACE}?/{_SPACE}?)\d{_DIGIT}{{3,12}}",
         _match_dotted_phone,
-        _SEVEN_DIGITS,
         _INTERNATIONAL,
     ),
     Spelling(
@@ -122,14 +117,12 @@ PHONE: Final = (
         # an area code in brackets
         rf"|\(\d{{2,5}}\){_SPACE}?\d{{3,8}}(?:{_BREAK}\d{{2,4}}){{0,3}}",
         _match_national_phone,
-        _SEVEN_DIGITS,
         rf"{_LOCAL}|{RUN}[1-9]*0\d(?:{_SPACE}?\d){{8}}|\d{_DASH}\d{{3,4}}{_DASH}\d{{4}}"
         rf"|\d(?:\.\d\d){{4}}|\d\d\){_SPACE}?\d{{3}}",
     ),
     Spelling(
         rf"{_LABEL}{AFTER_LABEL}(\(?(?:\+ ?)?\d{_DIGIT}{{6,16}})",
         _match_labelled_phone,
-        _SEVEN_DIGITS,
         rf"{_LABEL_HINT}{AFTER_LABEL}\(?(?:\+ ?)?\d{_DIGIT}{{4}}",
     ),
 )
