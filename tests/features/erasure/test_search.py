@@ -184,7 +184,7 @@ def test_erasure_search_keeps_no_text_of_a_record_after_its_end(desk, ending, mo
         monkeypatch.setattr(search, "MATCHES_MAX", 0)
     with pytest.raises(Refused) if ending == "failed" else nullcontext():
         begun.run()
-    assert not begun._finder._screen._harmless
+    assert begun._finder._hits_in_name.cache_info().currsize == 0
 
 
 def test_erasure_search_needs_unmask_for_read_masks_and_warns_of_write_masks(desk):
