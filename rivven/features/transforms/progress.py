@@ -7,7 +7,7 @@ from typing import NamedTuple
 
 from rivven.cluster.metadata.image import MetadataImage
 from rivven.cluster.metadata.topic_state import Topic
-from rivven.cluster.metadata.transforms import MEMBERLESS_S, Transform, group_of
+from rivven.cluster.metadata.transforms import Transform, group_of
 from rivven.core.time_slices import iterate_with_pauses
 from rivven.http.admin.routes import AdminRequest
 from rivven.http.relay.in_process_client import stored_topic
@@ -64,14 +64,16 @@ async def measure_progress(
 async def _without_runner(
     call: AdminRequest, consumers: Consumers, transforms: Sequence[Transform]
 ) -> set[str]:
-    """Returns the names of the transforms that were started a while ago, and whose groups have no member."""
-    names = {
-        group_of(each.name): each.name
-        for each in transforms
-        if each.state == "running" and call.now_ms - each.changed_ms > 1000 * MEMBERLESS_S
+    """Returns the names of the transforms whose runners are gone."""
+    by_group = {group_of(each.name): each for each in transforms if each.state == "running"}
+    groups = {
+        name: m.ListGroupsResponse.ListedGroup(group_id=name, group_type="classic") for name in by_group
     }
-    groups = {name: m.ListGroupsResponse.ListedGroup(group_id=name, group_type="classic") for name in names}
-    return {names[group] for group, members in (await consumers.members(call, groups)).items() if not members}
+    return {
+        by_group[group].name
+        for group, members in (await consumers.members(call, groups)).items()
+        if by_group[group].lacks_runner(bool(members), call.now_ms)
+    }
 
 
 def _may_describe(call: AdminRequest, topic: Topic) -> bool:
