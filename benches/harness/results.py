@@ -115,7 +115,7 @@ def document(report: Report, sustained: sustained_run.Run | None = None) -> str:
     opening = _short_turns(report)
     if sustained:
         groups = {"sustained loads": sustained_pages.details(sustained), "short runs": opening, **groups}
-        opening = sustained_pages.headlines(sustained)
+        opening = sustained_pages.headlines(sustained, with_remarks=True)
     sections = {group[0].upper() + group[1:]: texts for group, texts in groups.items() if texts}
     parts = ["# Measurements", *opening]
     parts.append(

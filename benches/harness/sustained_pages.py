@@ -80,22 +80,19 @@ SETTING = (
 )
 
 
-def headlines(run: Run) -> list[str]:
+def headlines(run: Run, *, with_remarks: bool = False) -> list[str]:
+    """What was unusual about this one run appears only `with_remarks`."""
     rows = [
         _headline(name, run.loads[name], figure)
         for name, figure in HEADLINES
         if name in run.loads and run.loads[name].ratio(RIVVEN, KAFKA, figure)
     ]
-    legend = [SETTING]
-    if cold := [name for name, measured in _loads(run) if any(map(measured.is_cold, PEERS))]:
-        titles = "; ".join(f"*{TITLES[name]}*" for name in cold)
-        legend.append(f"Kafka's JIT compiler was still at work, which flatters Rivven, in: {titles}.")
     return [
         " ".join(_summary(run)),
         JUDGED,
         "In brackets is Rivven's figure divided by that Kafka's. It is bold where Rivven is worse.",
         table(["load", "better is", RIVVEN, KAFKA, KAFKA_SYNCED], rows),
-        "\n".join([*legend, *_provenance(run)]),
+        "\n".join([SETTING, *_provenance(run), *(_remarks(run) if with_remarks else ())]),
     ]
 
 
@@ -227,10 +224,16 @@ def _provenance(run: Run) -> Iterator[str]:
     elif lengths:
         each = "; ".join(f"{length} for `{' '.join(names)}`" for length, names in lengths.items())
         yield f"They are medians, with the brokers run alternately: {each}."
-    if any(each.rounds < ROUNDS or each.seconds < SECONDS for name, each in _loads(run) if name != START):
-        yield f"This run was shorter than that of `make bench`, which has {ROUNDS} x {SECONDS} s."
     if lacking := run.lacking(TITLES):
         yield f"**This run is incomplete.** It lacks all or a part of `{' '.join(lacking)}`."
+
+
+def _remarks(run: Run) -> Iterator[str]:
+    if any(each.rounds < ROUNDS or each.seconds < SECONDS for name, each in _loads(run) if name != START):
+        yield f"This run was shorter than that of `make bench`, which has {ROUNDS} x {SECONDS} s."
+    if cold := [name for name, measured in _loads(run) if any(map(measured.is_cold, PEERS))]:
+        titles = "; ".join(f"*{TITLES[name]}*" for name in cold)
+        yield f"Kafka's JIT compiler was still at work, which flatters Rivven, in: {titles}."
 
 
 def _all_figures(measured: Measured) -> str:

@@ -41,7 +41,7 @@ def operator(tmp_path: Path) -> Iterator[KeyOperator]:
 @pytest.mark.timeout(600)
 def test_guides_about_access_and_audit_print_what_they_show(operator: KeyOperator) -> None:
     operator.starts()
-    _, connect, add_user = find_blocks("authentication.md", "console")
+    add_user, _, connect = find_blocks("authentication.md", "console")
     operator.asks("profile delete production --yes")
     operator.types(connect)
     operator.types(add_user)

@@ -421,7 +421,7 @@ def test_readme_shows_one_sustained_run_beside_both_kafkas(root: Path) -> None:
     assert rows[2].startswith("| full speed, one partition: throughput")
     assert "| start-up: time to the first record, s | lower | 3.00 | 2.00 (**1.50**) |  |" in rows
     assert re.findall(r"(\S+) times", readme) == ["1.5", "1.5", "1.5", "1.5", "0.8"]
-    assert "`rivven-raft`" in readme and "shorter" not in readme
+    assert "`rivven-raft`" in readme and "shorter" not in first_screen(root)
     assert "commit abc123def" in readme and "3 x 60 s" in readme and "incomplete" not in readme
     assert "## Limits" in (root / results.README).read_text()
     # Three records a second, at 3 µs each, need no core to speak of.
@@ -429,12 +429,13 @@ def test_readme_shows_one_sustained_run_beside_both_kafkas(root: Path) -> None:
     assert "| `linger.ms=20` | 3.00 | 1.00 | 3.00 |" in (root / results.SIZING).read_text()
 
 
-def test_readme_counts_a_load_with_a_busy_jit_and_names_it(root: Path) -> None:
+def test_readme_counts_a_load_with_a_busy_jit_and_the_results_name_it(root: Path) -> None:
     run = sustained_results()
     run.loads["many"].turns[KAFKA][0].figures.update(jit=20, cost=0.5)
     readme = readme_of(run, root)
     assert "1.5 to 6.0 times the CPU time" in readme
-    assert "flatters Rivven, in: *50 producers and 50 consumers*." in readme
+    assert "flatters Rivven, in: *50 producers and 50 consumers*." in first_screen(root)
+    assert "JIT" not in readme
 
 
 def test_readme_ranges_cover_also_the_loads_that_its_table_does_not_show(root: Path) -> None:
@@ -455,7 +456,8 @@ def test_readme_says_what_a_sustained_run_lacks(root: Path) -> None:
     run.machine["engine"] = "unoptimized"
     readme = readme_of(run, root)
     assert "a part of `many replicas`" in readme and "3 x 30 s for `backlog`" in readme
-    assert "shorter than that of `make bench`, which has 3 x 60 s" in readme
+    assert "shorter than that of `make bench`, which has 3 x 60 s" in first_screen(root)
+    assert "shorter" not in readme
     assert "without optimization" in readme and "| 3 | 2 (**1.50**) | < 1 |" in readme
 
 

@@ -48,6 +48,22 @@ button and `GET /v1/findings?thorough=true`, for one reader at a time.
 
 The column *alert* names the [alert](alerts.md) that the finding raises. Where a general alert follows
 "otherwise", it fires only while the condition of the cause's own alert does not hold.
+
+## Alerts and the gauge
+
+The cause of every critical alert is also an error finding, so the cluster is not healthy while it lasts. A
+bridge that you have paused and a source whose runner you have shut down are no errors, although their alerts
+may fire. A finding appears at once, while its alert waits some minutes. `rivven cluster status --wait` does
+not wait for `healthy`.
+
+`RivvenHealthError` and `RivvenHealthWarning` leave out a finding that an alert of its own covers. A stopped
+node raises `RivvenDown`, and `RivvenHealthError` only if Prometheus no longer has it as a target. For that,
+the nodes of a cluster must have the same target labels, apart from `instance`, `pod` and `node_id`. Otherwise
+both alerts fire, and `RivvenNodeNotScraped` fires all the time.
+
+A scrape runs no check. The regular checks begin ten seconds after a node's first scrape. Each node counts its
+own findings, and the controller those of the whole cluster. What a check on request has found for an
+administrator stays in the gauge until its next run, for at most an hour.
 """
 
 _HEAD: Final = "| code | severity | meaning | remedy | who | runs | alert |\n|---|---|---|---|---|---|---|\n"
