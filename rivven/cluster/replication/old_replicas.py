@@ -56,6 +56,7 @@ class OldReplicas:
         node = self._metadata.image.nodes.by_id.get(self._metadata.node_id)
         stored = await self._load()
         if node is not None and not node.epoch:
+            await self._replicas.remove_unknown_partitions()
             on_disk = self._replicas.directory.partitions_on_disk()
             old = {key async for key in iterate_with_pauses(on_disk) if key in stored or self._is_old(key)}
         else:
@@ -83,7 +84,7 @@ class OldReplicas:
     def _is_old(self, key: PartitionById) -> bool:
         topic = self._metadata.image.topics_by_id.get(key[0])
         if topic is None or key[1] >= len(topic.rows):
-            return True  # It is of a history that was undone, and the topic may get that partition again.
+            return True  # It is of a history that was undone, and its deletion is not done yet.
         partition = self._replicas.partition(topic.name, key[1])
         is_empty = partition is not None and partition.online and not partition.log_end_offset
         return not is_empty and self._metadata.node_id not in topic.rows[key[1]].synced

@@ -8,9 +8,11 @@ import itertools
 
 import pytest
 
+from rivven.cluster.metadata.commands import CreatePartitions
 from rivven.cluster.metadata.erasure_orders import ErasedRange, ErasedTopic, ErasureDropped, NoteTombstones
 from rivven.cluster.metadata.nodes import LEVELS, EnrolNode
 from rivven.cluster.metadata.placement import ElectLeaders, Reassign, RecoverCluster
+from rivven.cluster.partition import Partition
 from rivven.cluster.replication.old_replicas import OLD_REPLICAS_NAME, OldReplicas
 from rivven.errors import NotLeaderOrFollower
 from rivven.features.erasure.old_replicas import OldReplicaEraser
@@ -218,6 +220,24 @@ def test_old_replica_of_an_undone_history_is_copied_anew_although_its_epoch_is_a
         await world.start(3)
         await world.whole()
         assert renewals(world, 3) == 1 and len(await values(world, 3)) == 4
+
+    run(story, monkeypatch)
+
+
+@pytest.mark.medium
+def test_partition_of_an_undone_history_is_empty_when_the_topic_grows_again(monkeypatch):
+    async def story(world):
+        topic_id = await world.topic((1, 3))
+        await fill(world)
+        log = await world.up[3].directory.open_partition(topic_id, 1, world.copy(3).log.config)
+        world.append(Partition("t", topic_id, 1, log), (b"key", b"undone"))
+        await log.writer.flush()
+        await restore(world, 3, world.disks[3])
+        await world.whole()
+        world.decide(CreatePartitions("t", 2, ((3, 1),)))
+        await world.whole()
+        assert world.row(1).leader == 3
+        assert [world.copy(node, 1).log_end_offset for node in (1, 3)] == [0, 0]
 
     run(story, monkeypatch)
 
