@@ -6,7 +6,7 @@ import importlib.util
 import shutil
 import sysconfig
 from pathlib import Path
-from types import ModuleType
+from types import ModuleType, SimpleNamespace
 
 import pytest
 
@@ -53,3 +53,15 @@ def test_build_without_c_compiler_is_silent(
     assert not build.compile_native(str(ROOT / build.SOURCE), str(tmp_path / "native.abi3.so"))
     assert capfd.readouterr() == ("", "")
     assert list(tmp_path.iterdir()) == []
+
+
+def test_build_on_an_older_python_runs_none_of_the_source_so_that_pip_can_refuse_it(build, monkeypatch):
+    monkeypatch.setattr(build, "sys", SimpleNamespace(version_info=(3, 11, 2), platform="linux"))
+    monkeypatch.setattr(build, "runpy", None)
+    monkeypatch.delenv("RIVVEN_PURE_PYTHON", raising=False)
+    hook = build.NativeBuildHook(str(ROOT), {}, None, None, "", "wheel")
+    assert hook.dependencies() == []
+    data = {"force_include": {}}
+    hook.initialize("standard", data)
+    hook._directory.cleanup()
+    assert build.COMPILED not in data["force_include"].values()
