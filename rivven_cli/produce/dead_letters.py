@@ -23,7 +23,7 @@ from rivven_client.jobs.mask_warnings import MASKS_RESOURCE
 from rivven_shared.names import DEAD_LETTERS_PREFIX
 
 _MASKED = ("rivven.masked", b"true")
-_REPLAY = "keep the letters, and replay the input instead: `rivven group reset-offsets transform.NAME`"
+_REPLAY = "keep the letters, and replay the input instead, by resetting the offsets of the transform's group"
 
 
 class DeadLetterGuard:
