@@ -62,13 +62,14 @@ class HeadChecks:
         That is an older release, or a run from before this directory was restored from a copy. It has signed
         its lines, and verification exposes a false signature. If its start failed, it has only said `stop`.
         """
-        only_stops = True
+        stops = 0
         for line in self._lines_from(sequence):
             if split_signature(line.data)[1] is not None:
                 return True
             event = parse(line.data) or {}
-            only_stops &= (event.get("event_type"), event.get("action")) == (LIFECYCLE, "stop")
-        return only_stops
+            stops += (event.get("event_type"), event.get("action")) == (LIFECYCLE, "stop")
+        # The reader skips a line that is not spelt as a broker's, although verification takes it.
+        return sequence + stops >= self.found.next_sequence
 
     def compare(self, known: Head) -> AuditEvent | None:
         """Returns an event if the file lacks the line that ends at `known`, unless retention removed it."""

@@ -124,6 +124,17 @@ async def test_start_reports_an_edit_of_what_the_stop_wrote_after_the_head_of_th
     assert node.findings() == [finding], "it is reported once"
 
 
+@pytest.mark.parametrize("spelling", [{}, {"separators": (",", ":"), "ensure_ascii": False}])
+async def test_start_reports_an_appended_line_that_is_spelt_unlike_the_brokers(tmp_path, spelling):
+    await (node := Node(tmp_path)).run()
+    node.forge(b"nothing", b"", {"principal": "user:zoë", "action": "consume"})
+    *lines, last = node.log.read_bytes().splitlines()
+    node.log.write_bytes(b"\n".join([*lines, json.dumps(json.loads(last), **spelling).encode(), b""]))
+    assert not node.findings()
+    await node.run()
+    assert node.findings()
+
+
 async def test_failed_start_of_an_older_release_raises_no_alarm(tmp_path):
     await (node := Node(tmp_path)).run()
     node.forge(b"nothing", b"", {"event_type": "lifecycle", "action": "stop"})
