@@ -223,6 +223,8 @@ def _classify_error(error: KafkaError, about: str) -> ClientFailed:
         reason += " for the topic's max.message.bytes or the client's message.max.bytes"
     if code == KafkaError.NOT_CONTROLLER:
         return NoQuorum(reason, FailureKind.UNREACHABLE)
+    if code == KafkaError.THROTTLING_QUOTA_EXCEEDED:  # The same failure as for the Admin API's 429.
+        return Unavailable(reason, FailureKind.INVALID, hint="try again later")
     for kind, names in _KINDS.items():
         if any(getattr(KafkaError, name, None) == code for name in names):
             return ClientFailed(reason, kind)
