@@ -34,5 +34,5 @@ def run_online(root, script):
 def get_python(root, version="3.14"):
     """Types "Get Python" of the production page."""
     shutil.copy(required("micromamba"), root / "usr/local/bin")
-    [(_, lines)] = blocks(ROOT / "docs/start/production.md", "Get Python")
+    [(_, lines), _update] = blocks(ROOT / "docs/start/production.md", "Get Python")
     run_online(root, lines.replace("3.14", version) + "micromamba clean --all --force-pkgs-dirs --yes")

@@ -36,6 +36,8 @@ def test_python_of_the_page_trusts_the_systems_cas_and_serves_a_user_without_a_h
     get_python(debian)
     [(_, install)] = blocks(ROOT / "docs/start/production.md", "Install")
     run_online(debian, f"cd {SOURCE}\n{install}")
+    [_, (_, update)] = blocks(ROOT / "docs/start/production.md", "Get Python")
+    run_online(debian, f"umask 077\n{update}")
     trusted = "import os, ssl; print(os.path.realpath(ssl.get_default_verify_paths().openssl_cafile))"
     assert run_online(debian, f"/opt/rivven/bin/python -c '{trusted}'").startswith("/etc/ssl/")
 

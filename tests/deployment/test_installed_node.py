@@ -2,6 +2,7 @@
 
 import shutil
 import sys
+from pathlib import Path
 
 import pytest
 
@@ -39,7 +40,7 @@ def test_released_unit_reloads_and_after_its_update_does_not_name_the_backup(san
     sandbox.run(SERVER, f"{mounts} test -w /mnt/backup -a ! -w /etc\nsudo systemctl reload rivven")
 
 
-def test_failed_installation_leaves_the_old_broker_running_and_the_next_try_upgrades_it(sandbox):
+def test_failed_installation_leaves_the_old_broker_running_and_upgrades_can_be_undone(sandbox):
     sandbox.run(SERVER, f"{INSTALL}\n{PRODUCE}")
     main_pid = sandbox.files(SERVER) / "run/main-pid"
     old = main_pid.read_text()
@@ -54,6 +55,16 @@ def test_failed_installation_leaves_the_old_broker_running_and_the_next_try_upgr
     sandbox.run(SERVER, f"sudo rm -r /opt/rivven-*\n{upgrade}\nsleep 1\n{upgrade}")
     assert main_pid.read_text() != old
     assert len(sandbox.run(SERVER, "ls /opt/rivven-*.previous/bin/rivven").split()) == 2
+
+    opt = sandbox.directory / "opt"
+    for environment in filter(Path.is_dir, opt.glob("rivven-*")):
+        (environment / "bin/python").write_text(f'#!/bin/sh\nexec {sys.executable} "$@"\n')
+        (environment / "bin/python").chmod(0o755)
+    [(_, back)] = blocks(ROOT / "docs/operate/upgrade.md", "Go back under systemd")
+    sandbox.run(SERVER, back * 2)
+    assert not (opt / "rivven").is_symlink() and not any(opt.glob("*.previous"))
+    # Nothing is left to undo, and the broker keeps running.
+    sandbox.run(SERVER, f"if {back} then false; fi")
 
 
 def test_keys_move_to_a_volume_and_no_missing_volume_starts_an_empty_broker(sandbox):

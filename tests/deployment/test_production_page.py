@@ -73,7 +73,7 @@ def test_every_code_block_of_the_production_page_is_run_by_a_test():
     headings = ("Get Python", "Install", ONE_NODE, THREE_NODES, APPLICATION, CHECK, CONSOLE, *BACKUP)
     fences = re.findall(r"^```\w+$", PAGE.read_text(), re.MULTILINE)
     assert len(fences) == sum(len(blocks(PAGE, heading)) for heading in headings)
-    assert fences.count("```console") == len(fences) - 2
+    assert fences.count("```console") == len(fences) - 3
 
 
 @pytest.mark.slow
