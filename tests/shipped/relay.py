@@ -18,11 +18,9 @@ _CHUNK_BYTES = 65_536
 class Relay:
     """A relay to one server, or to several in turns like a load balancer; a context manager."""
 
-    def __init__(self, *urls: str) -> None:
-        self._targets = itertools.cycle(
-            (str(parts.hostname), int(parts.port or 0)) for parts in map(urlsplit, urls)
-        )
-        self._port = 0
+    def __init__(self, *urls: str, port: int = 0) -> None:
+        self.point_to(*urls)
+        self._port = port
         self._listening: socket.socket | None = None
         self._open: set[socket.socket] = set()
         self._lock = threading.Lock()
@@ -30,6 +28,12 @@ class Relay:
     @property
     def url(self) -> str:
         return f"http://127.0.0.1:{self._port}"
+
+    def point_to(self, *urls: str) -> None:
+        """As with a DNS name, only new connections go there."""
+        self._targets = itertools.cycle(
+            (str(parts.hostname), int(parts.port or 0)) for parts in map(urlsplit, urls)
+        )
 
     def join(self) -> None:
         self._listening = socket.create_server(("127.0.0.1", self._port))
@@ -69,9 +73,13 @@ class Relay:
         while True:
             try:
                 near, _ = listening.accept()
-                far = socket.create_connection(next(self._targets))
             except OSError:
                 return
+            try:
+                far = socket.create_connection(next(self._targets))
+            except OSError:
+                near.close()
+                continue
             with self._lock:
                 self._open |= {near, far}
             for source, sink in ((near, far), (far, near)):

@@ -15,7 +15,7 @@ public final class LineProducer {
         try (FileReader reader = new FileReader(arguments[0])) {
             properties.load(reader);
         }
-        properties.put("request.timeout.ms", "4000");
+        properties.putIfAbsent("request.timeout.ms", "4000");
         var producer = new KafkaProducer<>(properties, new StringSerializer(), new StringSerializer());
         producer.partitionsFor(arguments[1]);
         System.out.println("ready");
