@@ -33,6 +33,8 @@ EXCEPTIONS = {
     "rivven.api.deleted_topic_readers": {ASKS},
     # It serves other nodes, and only with ids that have passed the gate on one of them.
     "rivven.api.share.coordinator_relay": {LOOKS_UP},
+    # It counts the partitions of a topic whose deletion has passed the gate.
+    "rivven.api.mutation_quota": {LOOKS_UP},
     # It counts a principal's partitions, and no name leaves it.
     "rivven.api.partition_fair_shares": {FILTERS},
 }

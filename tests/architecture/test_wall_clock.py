@@ -65,7 +65,7 @@ JUDGE_BY_THE_DATE = {
     "count jobs for a preview, and change nothing": """
         features.dead_letters.affected_jobs groups.share.open_jobs http.views.job_previews""",
     "gives runners time before it reports them missing; too early does no harm": """
-        features.transforms.health_checks features.transforms.progress""",
+        cluster.metadata.transforms features.transforms.health_checks""",
     "pauses between early counts; too early does no harm": "audit.decision_counts",
     "pauses logins across restarts; a step of the clock costs one more login": "keys.refused_start",
     "date counts, estimate growth, or repeat a look or a warning; too early does no harm": """

@@ -4,7 +4,6 @@ import json
 from datetime import date
 from decimal import Decimal
 from io import BytesIO
-from unittest.mock import ANY
 
 import fastavro
 import pytest
@@ -189,12 +188,13 @@ def test_protobuf_record_is_parsed_with_the_newest_message_type(topic):
     topic.protobuf(new)
     parts = [("k", {"width": 2, "state": "FRESH"})]
     [row] = topic.rows()
+    nested = json.loads(row.pop("next"))
     assert [row] == [
-        {"count": 7, "state": "SHIPPED", "parts": parts, "tags": ["x"], "unset": 0, "next": ANY}
+        {"count": 7, "state": "SHIPPED", "parts": parts, "tags": ["x"], "unset": 0}
         | {"cancelled": False, "rank": None, "card": None, "more": []}
     ]
     zeros = {"state": "FRESH", "parts": {}, "tags": [], "unset": 0, "cancelled": False, "more": []}
-    assert json.loads(row["next"]) == {"count": "1"} | zeros
+    assert nested == {"count": "1"} | zeros
 
 
 def test_protobuf_record_keeps_what_the_newest_type_would_lose(topic):
