@@ -267,3 +267,23 @@ def test_one_application_fails_back_with_a_late_commit_and_a_schema_id_of_both_s
     runbook.types(create_bridge)
     runbook.wait_for_copies()
     assert [each["value"] for each in runbook.stored(west, "invoices", "--decode")] == invoices
+
+
+def test_rest_is_saved_of_topics_that_the_source_has_trimmed_or_made_anew(runbook):
+    central = runbook.central
+    runbook.types("rivven --profile central topic create remade trimmed")
+    for topic in ("remade", "trimmed"):
+        assert not central.produce(topic, ["copied", "copied too"])
+    runbook.follows("Name the sites")
+    runbook.types(blocks("Prepare the standby")[1])
+    runbook.wait_for_copies()
+    with central.link.outage():
+        runbook.follows("Fail over by force")
+    runbook.types("rivven --profile central topic delete remade --yes")
+    runbook.types("rivven --profile central topic create remade")
+    assert not central.produce("remade", ["new"]) and not central.produce("trimmed", ["deleted", "kept"])
+    runbook.types("rivven --profile central topic trim trimmed --offset 3 --yes")
+
+    assert "remade is shorter than its copy" in runbook.save_rest()
+    assert [each["value"] for each in runbook.saved("remade")] == ["new"]
+    assert [each["value"] for each in runbook.saved("trimmed")] == ["kept"]
