@@ -76,11 +76,16 @@ def without_flaws(whole: Any) -> Any:
         for field in node.get("fields", ()):
             if id(field) not in valid:
                 field.pop("default", None)
-        if node.get("logicalType") == "decimal":
-            digits, scale = node.get("precision"), node.get("scale", 0)
-            if not (type(digits) is type(scale) is int and digits > 0 and 0 <= scale <= digits):
-                del node["logicalType"]
+        if is_wrong_decimal(node):
+            del node["logicalType"]
     return whole
+
+
+def is_wrong_decimal(node: dict[str, Any]) -> bool:
+    """Whether a type is a decimal without a valid precision and scale. Its values are read as bytes."""
+    digits, scale = node.get("precision"), node.get("scale", 0)
+    is_valid = type(digits) is type(scale) is int and digits > 0 and 0 <= scale <= digits
+    return node.get("logicalType") == "decimal" and not is_valid
 
 
 def _copy(node: Any) -> Any:

@@ -10,11 +10,12 @@ import pytest
 
 from rivven_client import ClientFailed, FailureKind, OutcomeUnknown, People
 from rivven_client.erasure.calls import submit_orders
-from rivven_client.erasure.decoding import Unsearchable
+from rivven_client.erasure.decoding import SubjectDecoder, Unsearchable
 from rivven_client.erasure.matching import RecordMatcher
 from rivven_client.erasure.plan import ErasureFindings
 from rivven_client.erasure.search_results import PartitionMatches, TopicMatches
 from rivven_client.failures import WrongArgument
+from rivven_client.formats.schema_ids import encode_schema_id
 from rivven_client.records import UNREADABLE
 
 ID = UUID("c0ffee00-89ab-cdef-0123-456789abcdef")
@@ -85,6 +86,21 @@ def test_erasure_search_raises_on_unsearchable_data_unless_another_part_of_the_r
         matches(carried=UNREADABLE, headers={"who": [4711]})
     with pytest.raises(Unsearchable, match="binary number"):
         matches(b"4611", keys=[int.from_bytes(b"4611")])
+
+
+@pytest.mark.parametrize("flaw", [{"precision": None}, {"precision": "9"}, {"scale": 127}])
+def test_erasure_search_does_not_pass_over_a_wrongly_declared_decimal(flaw, monkeypatch):
+    def search(**declared):
+        kind = {"type": "bytes", "logicalType": "decimal", "precision": 9} | declared
+        schema = {"type": "record", "name": "Order", "fields": [{"name": "id", "type": kind}]}
+        monkeypatch.setattr(SubjectDecoder, "_fetch", lambda *_: ("AVRO", json.dumps(schema), []))
+        return matches(value=encode_schema_id(7) + b"\4" + (4711).to_bytes(2), fields={"id": [4711]})
+
+    monkeypatch.setattr(SubjectDecoder, "_versions", [])
+    monkeypatch.setattr(SubjectDecoder, "expects", lambda *_: True)
+    assert search()
+    with pytest.raises(Unsearchable, match="cannot be read with schema 7"):
+        search(**flaw)
 
 
 @pytest.mark.parametrize(
