@@ -30,6 +30,12 @@ def write(site, topic, schema, *payloads, kind="AVRO"):
     site.topic(topic, *(number.to_bytes(5) + payload for payload in payloads))
 
 
+def test_avro_name_in_an_object_and_a_custom_attribute_cost_no_row(site):
+    first, second = field("a", fixed(1, name="Byte")), field("b", {"type": "Byte"})
+    write(site, "spelled", record(first, second, field("n", {"type": "int", "values": {"one": 1}})), b"xy\2")
+    assert answer(site, "SELECT a, b, n FROM spelled") == ([(b"x", b"y", 1)], "")
+
+
 def test_avro_schema_that_fastavro_refuses_or_converts_has_its_rows(site):
     odd = [
         (field("id", fixed(16, logicalType="uuid")), UUID(int=7).bytes, str(UUID(int=7))),

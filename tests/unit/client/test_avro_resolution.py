@@ -122,6 +122,15 @@ def test_writer_may_omit_a_field_whose_default_is_bytes(kind):
     assert Avro(record("Order", default(kind, "\u00ff"))).encode({}) == b"\2\xff"
 
 
+def test_name_in_an_object_and_attributes_named_like_the_members_of_other_types_are_read():
+    suit = {"type": "enum", "name": "Suit", "symbols": ["A", "B"], "fields": 1}
+    odd = record("Hand", low=suit, high={"type": "Suit"}, n={"type": "int", "values": {"one": 1}})
+    odd["items"] = {"sold": True}
+    value = {"low": "A", "high": "B", "n": 1}
+    assert resolve(odd, None, value) == value
+    assert resolve(odd, record("Hand", high=suit), value) == {"high": "B"}
+
+
 def test_schema_that_fastavro_has_parsed_is_as_good_as_its_text():
     old, new = record("Order", id="int"), record("Order", default("bytes", "x"), id="int")
     assert resolve(parse_schema(old), parse_schema(new), {"id": 7}) == {"id": 7, "new": b"x"}
