@@ -271,7 +271,7 @@ def test_one_application_fails_back_with_a_late_commit_and_a_schema_id_of_both_s
 
 def test_rest_is_saved_of_topics_that_the_source_has_trimmed_or_made_anew(runbook):
     central = runbook.central
-    runbook.types("rivven --profile central topic create remade trimmed")
+    runbook.types("rivven --profile central topic create remade trimmed --set erasure.enable=true")
     for topic in ("remade", "trimmed"):
         assert not central.produce(topic, ["copied", "copied too"])
     runbook.follows("Name the sites")
@@ -287,3 +287,5 @@ def test_rest_is_saved_of_topics_that_the_source_has_trimmed_or_made_anew(runboo
     assert "remade is shorter than its copy" in runbook.save_rest()
     assert [each["value"] for each in runbook.saved("remade")] == ["new"]
     assert [each["value"] for each in runbook.saved("trimmed")] == ["kept"]
+    # No bridge copies this setting, so the page's next steps would lose it.
+    assert "erasure.enable" in runbook.types("cat $REST/trimmed.settings.json")
