@@ -46,7 +46,7 @@ class RunningClients:
             stack.callback(self.stop_producing.set)
             producer = stack.enter_context(self._java_program(self._java.line_producer(), "orders"))
             consumer = stack.enter_context(
-                self._java_program(self._java.line_consumer(), "orders", "RangeAssignor")
+                self._java_program(self._java.line_consumer(), "orders", "RangeAssignor", "may-lose")
             )
             self.producers = [
                 threads.submit(self._produce_in_java, producer),
@@ -139,6 +139,7 @@ class RunningClients:
         with suppress(ValueError):  # The pipe is closed.
             for line in process.stdout:
                 self.read["java"].append(line.strip())
+        assert self.stop_producing.is_set(), "the Java consumer has ended"
 
     def _consume(self):
         settings = self._connection.librdkafka(

@@ -12,7 +12,8 @@ import org.apache.kafka.common.serialization.StringDeserializer;
 
 /**
  * Prints values until SIGTERM. Its arguments are a file of properties, the name of the topic and group, and a
- * mode: a classic assignor, or "" or "pattern" for the new protocol.
+ * mode: a classic assignor, or "" or "pattern" for the new protocol. With a fourth, "may-lose", it
+ * outlives the loss of its membership.
  */
 public class LineConsumer {
     static volatile boolean stopping;
@@ -41,6 +42,12 @@ public class LineConsumer {
 
                 public void onPartitionsRevoked(Collection<TopicPartition> partitions) {
                     consumer.commitSync();
+                }
+
+                public void onPartitionsLost(Collection<TopicPartition> partitions) {
+                    if (!List.of(arguments).contains("may-lose")) {
+                        onPartitionsRevoked(partitions);
+                    }
                 }
             };
             if (mode.equals("pattern")) {
