@@ -282,6 +282,7 @@ def test_number_that_is_a_default_has_the_first_branch():
         ("boolean", "TRUE", True),
         (["null", "long"], "", None),
         (["null", "string"], "", ""),
+        (["null", logical("string", "uuid")], "", None),
         (["long", "string"], "007", "007"),
         (["float", "double"], "0.1", {"double": 0.1}),
         (decimal(30, 2), "12345678901234567890.10", "12345678901234567890.10"),
