@@ -254,11 +254,18 @@ def batch_body(
 
 
 def batch_spans(
-    header: BatchHeader, body: bytes, *, ordered: bool = True, headers: bool = True
+    header: BatchHeader,
+    body: bytes,
+    *,
+    ordered: bool = True,
+    headers: bool = True,
+    first_delta: int | None = None,
 ) -> Iterator[RecordSpan]:
     """Yield the position of each record in an uncompressed body. Raises RecordsUnreadable at the first
-    malformed record; see `record.spans` for `ordered` and `headers`."""
-    return iterate_record_spans(body, header[12], header[6], header[7], ordered=ordered, headers=headers)
+    malformed record; see `iterate_record_spans` for the options."""
+    return iterate_record_spans(
+        body, header[12], header[6], header[7], ordered=ordered, headers=headers, first_delta=first_delta
+    )
 
 
 def read_records(

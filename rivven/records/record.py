@@ -104,6 +104,7 @@ def iterate_record_spans(
     *,
     ordered: bool = True,
     headers: bool = True,
+    first_delta: int | None = None,
 ) -> Iterator[RecordSpan]:
     """Walk `count` records that must fill `body` exactly. Raises RecordsUnreadable at a malformed one.
 
@@ -111,6 +112,7 @@ def iterate_record_spans(
     broker sends both in its own responses. Only a caller that renumbers the records may relax this. One-byte
     numbers, which most are, are read in place: a call for each would triple the time per record.
     Without `headers` they are stepped over unchecked, for one record may have millions.
+    Records whose offset delta is below `first_delta` are checked like the others, but not yielded.
     """
     size = len(body)
     if count * RECORD_BYTES_MIN > size:
@@ -145,6 +147,8 @@ def iterate_record_spans(
             value_start, value_end = _read_nullable(body, key_end, end)
             if headers and (value_end + 1 != end or body[value_end]):
                 check_headers(body, value_end, end)
+            if first_delta is not None and offset_delta < first_delta:
+                continue
             yield _new_span(
                 (start, tail, end, timestamp_delta, offset_delta, key_start, key_end, value_start, value_end)
             )

@@ -14,6 +14,7 @@ from rivven.features.rest.read_pools import WAITING_READS_MAX, ReadPools
 from rivven.http.admin.problem_details import Problem
 from rivven.records.batch import (
     HEADER_BYTES,
+    LOG_APPEND_TIME,
     CorruptBatch,
     assemble_batch,
     build_batch,
@@ -106,6 +107,41 @@ def test_odd_records_are_shown_or_reported_and_block_nothing(monkeypatch):
     assert (crowded["offset"], whole["offset"], unreadable["offset"]) == (1, 2, 3)
     assert "3 to 4" in unreadable["error"]
     assert [each["offset"] for each in rendered(data, moved[0][1])[0]] == [5]
+
+
+def test_a_page_has_exactly_these_bytes_from_any_start():
+    records = [
+        Record(60, 5, None, None),
+        Record(63, 4, b"", b""),
+        Record(64, 900, "Jörg".encode(), b'{"a":"\\"}\n\x01'),
+        Record(8251, 5, b"\xff", b"\xc3", [("h", None), ("h", b"\xfe"), ("", b"x")]),
+        Record(8252, 5, b"k", b"v", [("", b"")]),
+    ]
+    entries = [
+        '"offset":60,"timestamp":5,"key":null,"value":null,"headers":[]',
+        '"offset":63,"timestamp":4,"key":"","value":"","headers":[]',
+        r'"offset":64,"timestamp":900,"key":"Jörg","value":"{\"a\":\"\\\"}\n\u0001","headers":[]',
+        '"offset":8251,"timestamp":5,"key_base64":"/w==","value_base64":"ww==","headers":'
+        '[{"key":"h","value":null},{"key":"h","value_base64":"/g=="},{"key":"","value":"x"}]',
+        '"offset":8252,"timestamp":5,"key":"k","value":"v","headers":[{"key":"","value":""}]',
+    ]
+    data = bytes(build_batch(records))
+    for first, start in enumerate([0, 61, 64, 65, 8252]):
+        expected = ",".join(f'{{"partition":3,{entry}}}' for entry in entries[first:])
+        assert render_page([(3, start, data, [])], 100) == (expected.encode(), [(3, 8253, -1)])
+
+
+def test_a_malformed_record_before_the_start_is_reported():
+    data = with_body(batch(0, 1, 2), lambda body: body.replace(b"\x02v", b"\x7ev", 1))
+    [entry], moved = rendered(data, 2)
+    assert ("2 to 2" in entry["error"], moved) == (True, [(0, 3, -1)])
+
+
+def test_records_have_the_time_of_the_append_if_their_batch_says_so():
+    data = bytes(build_batch([Record(0, 5, None, None), Record(1, 9, None, None)]))
+    header = parse_header(data)
+    appended = assemble_batch(header._replace(attributes=LOG_APPEND_TIME), data[HEADER_BYTES:])
+    assert [each["timestamp"] for each in rendered(bytes(appended))[0]] == [9, 9]
 
 
 def test_damage_is_not_taken_for_an_odd_record():
