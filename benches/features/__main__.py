@@ -36,7 +36,7 @@ from rivven.rules.compiled import compiled_path
 # Data rules and the runner of transforms stay on the shared node, so their rows come late.
 AREAS = (consume, produce, sdk, jobs, searches, audit, web, administration, rules, storage, runner)
 ROWS = [row for area in AREAS for row in area.ROWS]
-ROW_SECONDS_MAX = 150
+ROW_SECONDS_MAX = 300
 
 
 class RowTooSlow(Exception):
@@ -83,10 +83,15 @@ def _try(row: Row, testbed: Testbed, scale: float, rounds: int | None) -> Result
         return None
     finally:
         signal.alarm(0)
-    print(
-        f"{row.name:26} ratio {result.ratio:6.1f}   measured in {time.monotonic() - began:.1f} s", flush=True
-    )
+    print(f"{row.name:26} {_figures(result)}   measured in {time.monotonic() - began:.1f} s", flush=True)
     return result
+
+
+def _figures(result: Result) -> str:
+    """With more digits than the table has, for comparing two runs. Each of ours is followed by the peer's."""
+    small, each = result.small, result.each
+    text = f"ratio {result.ratio:7.3f}   small {small.ours * 1e3:7.1f} {small.peer * 1e3:6.1f} ms"
+    return f"{text}   each {each.ours * 1e6:9.3f} {each.peer * 1e6:8.3f} µs" if each else text
 
 
 def _give_up(*_: object) -> None:
@@ -97,7 +102,7 @@ def _arguments() -> argparse.Namespace:
     parser = argparse.ArgumentParser(prog=page.COMMAND, description=__doc__)
     parser.add_argument("--rows", nargs="+", help="only these rows or areas, such as audit-verify or sdk")
     parser.add_argument("--scale", type=float, default=1, help="the large inputs' size, as a factor")
-    parser.add_argument("--rounds", type=int, help="the turns of each side, instead of one to five")
+    parser.add_argument("--rounds", type=int, help="the turns of each side, instead of one to four")
     parser.add_argument("--update", action="store_true", help=f"replace the table in {RESULTS}")
     given = parser.parse_args()
     if given.update and (given.rows or given.rounds or given.scale != 1):

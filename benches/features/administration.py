@@ -114,7 +114,8 @@ ROWS = [
     ),
     _many("apply-unchanged", "command", "`apply` without changes", _apply_again, _DESCRIBING, target=4),
     _many("apply-export", "command", "`export`", _export, _DESCRIBING, turns_max=1),
-    _many("admin-topics", "command", "`topic list`", _list_topics, _LISTING),
+    # A listing that outlasts the start needs more topics than a run has time to create. Turns are cheap.
+    _many("admin-topics", "command", "`topic list`", _list_topics, _LISTING, turns_min=10, turns_max=10),
     Row("admin-acl", "command", "`acl create`", _CREATE_ACL, _LISTING, small=_SMALL),
     Row(
         "admin-token",

@@ -101,7 +101,7 @@ _row = partial(Row, unit="lines")
 
 ROWS = [
     _row("audit-verify", "command", "`audit verify`", _verify, _HASHING, 100_000, target=2.5),
-    _row("audit-report", "command", "`audit report`", _report, _HASHING, 20_000),
-    _row("audit-search", "command", "`audit search`", _search, Peer("`grep`", _grep), 100_000),
+    _row("audit-report", "command", "`audit report`", _report, _HASHING, 100_000),
+    _row("audit-search", "command", "`audit search`", _search, Peer("`grep`", _grep), 300_000),
     _row("audit-export", "command", "`audit export -o csv`", _export, Peer("`jq` with `@csv`", _jq), 20_000),
 ]

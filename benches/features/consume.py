@@ -48,11 +48,11 @@ def _decode(name: str, title: str, kind: Kind, floor: Kind, large: int = inputs.
 
 ROWS = [
     _backlog("lines", "`consume`: log lines", _consume(LOG_LINES), kcat_reads(LOG_LINES), 300_000),
-    _backlog("orders", "`consume`: orders", _consume(JSON), kcat_reads(JSON), inputs.ORDERS),
+    _backlog("orders", "`consume`: orders", _consume(JSON), kcat_reads(JSON), inputs.MANY_ORDERS),
     _backlog(
         "json", "`consume -o json`", _consume(JSON, "-o", "json"), kcat_reads(JSON, "-J"), inputs.ORDERS
     ),
-    Row("consume-group", "command", "`consume --group`", _in_a_group, kcat_reads(JSON), inputs.FEW_ORDERS),
+    Row("consume-group", "command", "`consume --group`", _in_a_group, kcat_reads(JSON), inputs.MANY_ORDERS),
     _decode("avro-rows", "Avro rows", AVRO_ROWS, AVRO_ROWS, inputs.TABLE_ROWS),
     _decode("avro-orders", "Avro orders", AVRO, AVRO),
     _decode("protobuf", "Protobuf", PROTOBUF, AVRO),

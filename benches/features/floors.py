@@ -8,12 +8,18 @@ from __future__ import annotations
 
 import io
 import json
+import os
+import struct
 import sys
 from collections.abc import Iterator
 from typing import Any
 
 WAIT_SECONDS_MAX = 120
 SCHEMA_PREFIX = b"\0\0\0\0\1"
+
+# A floor's log is a row of frames: a head with the length, CRC-32C and nonce, and then the encrypted batch.
+HEAD, NONCE_BYTES, TAG_BYTES = struct.Struct(">II12s"), 12, 16
+BUFFER_BYTES = 1 << 20
 
 
 def _load(path: str) -> Any:
@@ -88,6 +94,63 @@ def follow_hashes(trail: str) -> None:
             if msgspec.json.decode(line)["previous"] != previous:
                 sys.exit("the chain is broken")
             previous = hashlib.sha256(line[:-1]).hexdigest()
+
+
+def _cipher() -> Any:
+    from cryptography.hazmat.primitives.ciphers.aead import AESGCM
+
+    return AESGCM(bytes(32))
+
+
+def frame(batch: bytes) -> bytes:
+    """Makes the input of the floors below."""
+    from crc32c import crc32c
+
+    sealed = _cipher().encrypt(nonce := os.urandom(NONCE_BYTES), batch, None)
+    return HEAD.pack(len(sealed), crc32c(sealed), nonce) + sealed
+
+
+def _verified_frames(log: str) -> Iterator[tuple[bytes, memoryview]]:
+    """Each head, and its encrypted batch in a buffer that the next one overwrites."""
+    from crc32c import crc32c
+
+    buffer = memoryview(bytearray(BUFFER_BYTES))
+    with open(log, "rb") as file:
+        while head := file.read(HEAD.size):
+            length, checksum, _ = HEAD.unpack(head)
+            file.readinto(sealed := buffer[:length])
+            if crc32c(sealed) != checksum:
+                sys.exit("the log is damaged")
+            yield head, sealed
+
+
+def _write_and_sync(path: str, frames: Iterator[tuple[bytes, memoryview]]) -> None:
+    with open(path, "wb", buffering=0) as file:
+        for parts in frames:
+            os.writev(file.fileno(), parts)
+        os.fsync(file.fileno())
+
+
+def check_log(log: str) -> None:
+    """Prints the number of batches."""
+    print(sum(1 for _ in _verified_frames(log)))
+
+
+def copy_log(log: str, copy: str) -> None:
+    _write_and_sync(copy, _verified_frames(log))
+
+
+def reencrypt_log(log: str, copy: str) -> None:
+    from crc32c import crc32c
+
+    def reencrypted() -> Iterator[tuple[bytes, memoryview]]:
+        cipher, buffer = _cipher(), memoryview(bytearray(BUFFER_BYTES))
+        for head, sealed in _verified_frames(log):
+            cipher.decrypt_into(head[-NONCE_BYTES:], sealed, None, batch := buffer[: len(sealed) - TAG_BYTES])
+            cipher.encrypt_into(nonce := os.urandom(NONCE_BYTES), batch, None, sealed)
+            yield HEAD.pack(len(sealed), crc32c(sealed), nonce), sealed
+
+    _write_and_sync(copy, reencrypted())
 
 
 def hash_password() -> None:

@@ -8,7 +8,6 @@ from collections.abc import Callable
 from typing import Any, NamedTuple
 
 FIRST_CUSTOMER = 500_000
-BLOB_BYTES = 10_000
 
 _NAMES = ("Grace Okafor", "Jörg Weiß", "Tom Becker", "山田 花子", "Inès Moreau", "Sam Patel")
 _GOODS = ("lamp", "desk chair", "cable", "notebook", "paper clips", "monitor arm")
@@ -127,7 +126,6 @@ class Kind(NamedTuple):
 
 
 LOG_LINES = Kind("lines", _log_line)
-BLOBS = Kind("blobs", lambda number: random.Random(number).randbytes(BLOB_BYTES // 2).hex())
 JSON = Kind("json", _order_line)
 ESCAPED_JSON = Kind("escaped", lambda number: json.dumps(order(number)))
 AVRO = Kind("avro", _order_line, json.dumps(_AVRO_ORDER), "avsc")
@@ -136,7 +134,7 @@ PROTOBUF = Kind("protobuf", _order_line, _PROTOBUF_ORDER, "proto")
 JSON_SCHEMA = Kind("jsonschema", _order_line, json.dumps(_JSON_ORDER), "json")
 
 # Rows that read the same number of records share a topic, which saves the time to fill another.
-ORDERS, ENCODED_ORDERS, TABLE_ROWS, FEW_ORDERS = 100_000, 25_000, 12_000, 20_000
+MANY_ORDERS, ORDERS, ENCODED_ORDERS, FEW_ORDERS, TABLE_ROWS = 300_000, 100_000, 50_000, 20_000, 30_000
 
 _made: dict[Callable[[int], str], list[bytes]] = {}
 

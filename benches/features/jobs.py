@@ -99,7 +99,8 @@ def _get(testbed: Testbed, count: int) -> float:
     return meter.seconds
 
 
-_row = partial(Row, interface="SDK", peer=Peer("a confirmed send", _confirmed_sends), large=300, unit="calls")
+_SENDING = Peer("a confirmed send", _confirmed_sends, 600)
+_row = partial(Row, interface="SDK", peer=_SENDING, large=600, unit="calls")
 _jobs = partial(_row, large=500, unit="jobs")
 
 ROWS = [
@@ -107,7 +108,7 @@ ROWS = [
     _row("sdk-resilient", title="`sync.ResilientClient.send`", work=partial(_send, sync.ResilientClient)),
     _jobs("jobs-one-slot", title="`sync.Worker`, one slot", work=partial(_threads, 1), target=5),
     _jobs("jobs-asyncio", title="asyncio `Worker`, one slot", work=_tasks, target=5),
-    _jobs("jobs-sixteen-slots", title="`sync.Worker`, 16 slots", work=partial(_threads, 16)),
+    _jobs("jobs-sixteen-slots", title="`sync.Worker`, 16 slots", work=partial(_threads, 16), large=5_000),
     _row("cache-put", title="`sync.Cache.put`", work=_put),
     _row("cache-get", title="`sync.Cache.get`", work=_get),
 ]

@@ -18,7 +18,7 @@ def kcat_writes(kind: Kind, prefix: str = "plain") -> Peer:
         with testbed.sink(kind, count, prefix) as topic:
             return testbed.run(*testbed.kcat, "-P", "-t", topic, stdin=testbed.file(kind, count))
 
-    return Peer("`kcat -P`", work)
+    return Peer("`kcat -P`", work, inputs.ORDERS if kind is JSON else None)
 
 
 def _produce(kind: Kind, *options: str, source: Source | None = None) -> Work:
@@ -63,7 +63,7 @@ def _fastavro(testbed: Testbed, count: int) -> float:
 
 def _encode(name: str, title: str, kind: Kind) -> Row:
     work, peer = _produce(kind, "--encode"), Peer("a loop with fastavro", _fastavro)
-    return Row(f"encode-{name}", "command", f"`produce --encode`: {title}", work, peer, 10_000)
+    return Row(f"encode-{name}", "command", f"`produce --encode`: {title}", work, peer, inputs.FEW_ORDERS)
 
 
 ROWS = [
@@ -90,7 +90,7 @@ ROWS = [
         "`produce` of CSV",
         _produce(JSON, "--input-format", "csv", source=_csv),
         Peer("`csv` and `json` alone", _convert_csv),
-        50_000,
+        100_000,
     ),
     Row(
         "produce-saved",
@@ -98,7 +98,7 @@ ROWS = [
         "`produce --json`",
         _produce(JSON, "--json", source=_saved),
         kcat_writes(JSON),
-        inputs.FEW_ORDERS,
+        inputs.ENCODED_ORDERS,
     ),
     _encode("avro", "Avro", AVRO),
     _encode("protobuf", "Protobuf", PROTOBUF),

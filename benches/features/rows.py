@@ -11,10 +11,7 @@ from benches.features.testbed import Testbed
 Work = Callable[[Testbed, int], float]
 """Prepares an input of that size, does the work, and checks its result. Returns the work's CPU seconds."""
 
-TURNS_MIN = 2
-"""A first turn may pay for a first use, which can cost as much as the large input."""
-
-ENOUGH_SECONDS, ENOUGH_SECONDS_WITH_TARGET = 0.8, 3.0
+ENOUGH_SECONDS_SMALL, ENOUGH_SECONDS_LARGE = 0.4, 1.2
 """A side takes no further turn once it has used so much CPU time on an input. Short turns vary the most."""
 
 RESOLUTION_SECONDS = 0.001
@@ -43,7 +40,9 @@ class Row:
     small: int = 10
     unit: str = "records"
     target: float | None = None
-    turns_max: int = 5
+    turns_min: int = 2
+    """A first turn may pay for a first use, which can cost as much as the large input."""
+    turns_max: int = 4
 
 
 class Costs(NamedTuple):
@@ -72,11 +71,11 @@ class Result:
 
 
 def measure(row: Row, testbed: Testbed, scale: float, rounds: int | None) -> Result:
-    small = _least(row, testbed, [row.small, row.small], rounds, ENOUGH_SECONDS)
+    small = _least(row, testbed, [row.small, row.small], rounds, ENOUGH_SECONDS_SMALL)
     if row.large is None:
         return Result(row, small)
     sizes = [max(2 * row.small, round(size * scale)) for size in (row.large, row.peer.large or row.large)]
-    large = _least(row, testbed, sizes, rounds, ENOUGH_SECONDS_WITH_TARGET if row.target else ENOUGH_SECONDS)
+    large = _least(row, testbed, sizes, rounds, ENOUGH_SECONDS_LARGE)
     each = (
         max(whole - start, RESOLUTION_SECONDS) / (size - row.small)
         for whole, start, size in zip(large, small, sizes, strict=True)
@@ -89,6 +88,6 @@ def _least(row: Row, testbed: Testbed, sizes: list[int], rounds: int | None, eno
     sides: list[list[float]] = [[], []]
     for _ in range(rounds or row.turns_max):
         for work, size, turns in zip((row.work, row.peer.work), sizes, sides, strict=True):
-            if rounds or len(turns) < TURNS_MIN or sum(turns) < enough_seconds:
+            if rounds or len(turns) < row.turns_min or sum(turns) < enough_seconds:
                 turns.append(work(testbed, size))
     return Costs(*map(min, sides))

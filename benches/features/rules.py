@@ -96,9 +96,8 @@ def _scan(kind: Kind, testbed: Testbed, count: int) -> float:
 
 def _masked(rule: str, title: str, kind: Kind) -> Row:
     peer = Peer("no mask", partial(_read, "plain", kind), inputs.ORDERS)
-    return Row(
-        f"mask-{rule}-{kind.name}", "rules", title, partial(_read, rule, kind), peer, inputs.ENCODED_ORDERS
-    )
+    large = inputs.ENCODED_ORDERS if kind.schema else inputs.ORDERS  # Encoding takes long.
+    return Row(f"mask-{rule}-{kind.name}", "rules", title, partial(_read, rule, kind), peer, large)
 
 
 ROWS = [
@@ -122,7 +121,7 @@ ROWS = [
         "`DetectPii`: log lines",
         partial(_write, "detected", LOG_LINES),
         Peer("no rule", partial(_write, "plain", LOG_LINES)),
-        50_000,
+        300_000,
     ),
     Row(
         "detect-scan",
@@ -130,7 +129,7 @@ ROWS = [
         "`rules scan`: JSON",
         partial(_scan, JSON),
         kcat_reads(JSON),
-        inputs.FEW_ORDERS,
+        inputs.ORDERS,
     ),
     Row(
         "validate-json",

@@ -129,7 +129,7 @@ def _receive_changes(testbed: Testbed, count: int) -> float:
     return seconds
 
 
-_postgres_row = partial(Row, large=50_000, unit="rows", turns_max=1)
+_postgres_row = partial(Row, large=50_000, unit="rows", turns_max=2)
 
 ROWS = [
     Row(
@@ -138,8 +138,8 @@ ROWS = [
         "a transform that copies",
         _transform,
         Peer("`kcat` into `kcat`", _kcat_into_kcat),
-        inputs.ENCODED_ORDERS,
-        turns_max=1,
+        inputs.ORDERS,
+        turns_max=2,
     ),
     _postgres_row(
         "postgres-snapshot",
@@ -147,6 +147,7 @@ ROWS = [
         "`postgres-cdc`: a snapshot",
         _snapshot,
         Peer("`COPY` as JSON", _copy_as_json),
+        large=100_000,
     ),
     _postgres_row(
         "postgres-stream",

@@ -51,7 +51,10 @@ class Format(NamedTuple):
     options: Callable[[Testbed, str], dict[str, Any]]
     codec: Callable[[Testbed, str], Codec]
     value: Callable[[Testbed, bytes], Any] = lambda _, line: json.loads(line)
-    large: int = inputs.FEW_ORDERS
+    sent: int = inputs.FEW_ORDERS
+    read: int = inputs.ORDERS
+    bare: int = inputs.FEW_ORDERS
+    """The large inputs: of our producer, of our consumer, and of both peers."""
 
     def values(self, testbed: Testbed, count: int) -> list[Any]:
         return [self.value(testbed, line) for line in inputs.lines(JSON, count)]
@@ -130,8 +133,8 @@ def _rows_of(form: Format) -> list[Row]:
             "SDK",
             f"`sync.PipelinedClient`: {form.title}",
             sending(_send),
-            Peer(form.peer, sending(_send_bare)),
-            form.large,
+            Peer(form.peer, sending(_send_bare), form.bare),
+            form.sent,
             target=1.3 if form.kind is AVRO else None,
         ),
         Row(
@@ -139,8 +142,8 @@ def _rows_of(form: Format) -> list[Row]:
             "SDK",
             f"`sync.Consumer`: {form.title}",
             lambda testbed, count: _read(form, testbed, count),
-            Peer(form.peer, lambda testbed, count: _read_bare(form, testbed, count)),
-            form.large,
+            Peer(form.peer, lambda testbed, count: _read_bare(form, testbed, count), form.bare),
+            form.read,
         ),
     ]
 
@@ -226,7 +229,9 @@ FORMATS = [
         lambda *_: {},
         lambda *_: Codec(bytes, bytes),
         lambda _, line: line,
-        50_000,
+        sent=inputs.ENCODED_ORDERS,
+        read=inputs.MANY_ORDERS,
+        bare=inputs.ENCODED_ORDERS,
     ),
     Format(
         "json",
@@ -243,6 +248,7 @@ FORMATS = [
         AVRO,
         lambda *_: {"values": rivven_client.Avro(AVRO.schema)},
         _confluent_avro,
+        read=inputs.ENCODED_ORDERS,
     ),
     Format(
         "protobuf",
@@ -260,7 +266,8 @@ FORMATS = [
         JSON_SCHEMA,
         lambda *_: {"values": rivven_client.JsonSchema(JSON_SCHEMA.schema)},
         _confluent_json_schema,
-        large=3_000,
+        read=inputs.FEW_ORDERS,
+        bare=3_000,
     ),
     Format(
         "sealed-values",
@@ -270,6 +277,8 @@ FORMATS = [
         lambda testbed, _: {"payloads": rivven_client.Payloads(_keyring(testbed))},
         lambda *_: Codec(_seal, _open),
         lambda _, line: line,
+        read=inputs.ENCODED_ORDERS,
+        bare=inputs.ENCODED_ORDERS,
     ),
     Format(
         "sealed-fields",
@@ -278,7 +287,8 @@ FORMATS = [
         JSON,
         _sealed_fields,
         lambda *_: Codec(_seal_fields, _open_fields),
-        large=8_000,
+        sent=10_000,
+        read=inputs.FEW_ORDERS,
     ),
 ]
 

@@ -65,9 +65,9 @@ def _erase_row(name: str, title: str, kind: Kind, large: int, people: int = 1) -
 
 ROWS = [
     _query_row("json", "JSON", JSON, inputs.ORDERS, target=9),
-    _query_row("avro", "Avro", AVRO, inputs.ENCODED_ORDERS),
-    _query_row("protobuf", "Protobuf", PROTOBUF, inputs.ENCODED_ORDERS),
-    _erase_row("json", "one person in JSON", JSON, inputs.ORDERS),
+    _query_row("avro", "Avro", AVRO, inputs.ORDERS),
+    _query_row("protobuf", "Protobuf", PROTOBUF, 200_000),
+    _erase_row("json", "one person in JSON", JSON, inputs.ENCODED_ORDERS),
     _erase_row("escaped", "one person in JSON with escapes", ESCAPED_JSON, inputs.ENCODED_ORDERS),
     _erase_row("avro", "one person in Avro", AVRO, inputs.ENCODED_ORDERS),
     _erase_row("many", "200 people in JSON", JSON, inputs.ENCODED_ORDERS, people=200),

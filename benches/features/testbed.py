@@ -68,6 +68,8 @@ class Testbed:
         self.write("settings.json", json.dumps(self.settings))
         self._numbers = itertools.count()
         self._topics: set[str] = set()
+        self._sunk: dict[str, int] = {}
+        """The records of each sink after its last block, unless that failed."""
 
     def new_name(self, prefix: str) -> str:
         return f"{prefix}{next(self._numbers)}"
@@ -144,7 +146,8 @@ class Testbed:
     def write_lines(self, name: str, lines: Iterable[bytes]) -> Path:
         """A file of that name is written only once."""
         if not (path := self.directory / name).exists():
-            path.write_bytes(b"".join(line + b"\n" for line in lines))
+            with path.open("wb") as file:
+                file.writelines(line + b"\n" for line in lines)
         return path
 
     def file(self, kind: Kind, count: int) -> Path:
@@ -179,9 +182,11 @@ class Testbed:
         """A topic to which the block must add so many records."""
         name = f"{prefix}_{kind.name}_sink_{partitions}"
         self.create_topic(name, kind, partitions)
-        before = self._records(name, partitions)
+        before = self._sunk.pop(name) if name in self._sunk else self._records(name, partitions)
+        measures.warm_memory(count * len(kind.line(0)))
         yield name
-        added = self._records(name, partitions) - before
+        self._sunk[name] = self._records(name, partitions)
+        added = self._sunk[name] - before
         require(added == count, f"{name} got {added} records instead of {count}")
 
     def _records(self, topic: str, partitions: int) -> int:

@@ -93,7 +93,7 @@ def _search_row(name: str, title: str, kind: Kind, peer: Peer, large: int) -> Ro
 
 ROWS = [
     Row("http-write", "HTTP", "`POST`, 500 at a time", _post, kcat_writes(JSON), inputs.ENCODED_ORDERS),
-    Row("http-read", "HTTP", "`GET`, 500 at a time", _get, kcat_reads(JSON), inputs.ENCODED_ORDERS),
+    Row("http-read", "HTTP", "`GET`, 500 at a time", _get, kcat_reads(JSON), inputs.ORDERS),
     _search_row("json", "JSON", JSON, kcat_reads(JSON), inputs.ORDERS),
     _search_row("avro-rows", "Avro rows", AVRO_ROWS, fastavro_reads(AVRO_ROWS), inputs.TABLE_ROWS),
     _search_row("avro-orders", "Avro orders", AVRO, fastavro_reads(AVRO), inputs.ENCODED_ORDERS),

@@ -5,8 +5,9 @@ import subprocess
 import sys
 
 import pytest
+from cryptography.hazmat.primitives.ciphers.aead import AESGCM
 
-from benches.features import page
+from benches.features import floors, page
 from benches.features.__main__ import ROWS, select
 from benches.features.rows import Peer, Row, measure
 from benches.harness.checkouts import ROOT
@@ -61,6 +62,26 @@ def test_feature_rows_are_selected_by_whole_words():
     ]
     with pytest.raises(ValueError, match="no such row: aud;"):
         select(["aud"])
+
+
+def test_floors_of_logs_verify_each_batch_and_encrypt_it_anew(tmp_path):
+    log, copy = tmp_path / "log", tmp_path / "copy"
+    first = floors.frame(b"a longer batch")
+    log.write_bytes(stored := first + floors.frame(b"another"))
+    floors.copy_log(log, copy)
+    assert copy.read_bytes() == stored
+
+    floors.reencrypt_log(log, copy)
+    floors.check_log(copy)
+    last = copy.read_bytes()[len(first) :]
+    assert last not in stored
+    *_, nonce = floors.HEAD.unpack_from(last)
+    assert AESGCM(bytes(32)).decrypt(nonce, last[floors.HEAD.size :], None) == b"another"
+
+    log.write_bytes(stored[:-1] + bytes([stored[-1] ^ 1]))
+    for floor in floors.copy_log, floors.reencrypt_log:
+        with pytest.raises(SystemExit, match="damaged"):
+            floor(log, copy)
 
 
 def test_feature_table_is_not_written_from_the_uncompiled_engine_of_rules(monkeypatch):
