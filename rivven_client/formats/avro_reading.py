@@ -136,23 +136,25 @@ def _withhold(node: dict[str, Any]) -> dict[str, Any]:
 
 
 def _wrap_logical_type(node: dict[str, Any], readers: dict[str, Any], unfit: Callable[[Any], Any]) -> None:
-    """Gives a type with a known logical type the member `convert`, and makes fastavro call that."""
+    """Gives a type with a known logical type the member `convert`, and makes fastavro do the same."""
     logical = node.get("logicalType")
     if (read := readers.get(f"{node['type']}-{logical}")) is None or "fields" in node:
         return
     # fastavro would round a decimal that has more digits than its schema declares.
     declared = node | ({"precision": MAX_PREC} if logical == "decimal" else {})
     is_time_of_day = logical in ("time-millis", "time-micros")
-
-    def convert(plain: Any) -> Any:
-        try:
-            return unfit(plain) if is_time_of_day and plain < 0 else read(plain, declared, None)
-        except ValueError, OverflowError, struct.error:
-            return unfit(plain)
-
-    node.update(logicalType=_LOGICAL_TYPE, convert=convert)
+    node.update(
+        logicalType=_LOGICAL_TYPE,
+        conversion=(read, declared, is_time_of_day, unfit),
+        convert=lambda plain: _convert(plain, node, None),
+    )
     readers[f"{node['type']}-{_LOGICAL_TYPE}"] = _convert
 
 
 def _convert(plain: Any, node: dict[str, Any], _reader: Any) -> Any:
-    return node["convert"](plain)
+    """fastavro calls this for each value of a logical type, so it calls no further Python code."""
+    read, declared, is_time_of_day, unfit = node["conversion"]
+    try:
+        return unfit(plain) if is_time_of_day and plain < 0 else read(plain, declared, None)
+    except ValueError, OverflowError, struct.error:
+        return unfit(plain)
