@@ -258,6 +258,9 @@ def _fits(value: Any, kind: Type) -> bool:
 
 def _array(values: list[Any], kind: Type, misfits: set[Path] | None, path: Path) -> pa.Array:
     if types.is_nested(kind):
+        if _is_plain(kind):
+            with suppress(*MISFITS):  # Otherwise the parts are built one by one, which converts their values.
+                return pa.array(values, kind)
         return _nested_array(values, kind, misfits, path)
     if kind == JSON:
         return kind.wrap_array(pa.array([None if each is None else _encode(each) for each in values], TEXT))
@@ -267,6 +270,13 @@ def _array(values: list[Any], kind: Type, misfits: set[Path] | None, path: Path)
         return pa.array(values, kind)
     except MISFITS:
         return pa.array([None if each is None else _convert_value(each, kind) for each in values], kind)
+
+
+def _is_plain(kind: Type) -> bool:
+    """Whether Arrow may get values of this type as they are: it then either builds their column or raises."""
+    if kind == JSON or types.is_interval(kind):
+        return False
+    return all(_is_plain(kind.field(index).type) for index in range(kind.num_fields))
 
 
 def _nested_array(values: list[Any], kind: Type, misfits: set[Path] | None, path: Path) -> pa.Array:

@@ -13,7 +13,7 @@ from copy import deepcopy
 from datetime import UTC
 from decimal import Decimal
 from operator import attrgetter
-from typing import Any, NamedTuple
+from typing import Any
 
 import pyarrow as pa
 from google.protobuf import json_format
@@ -123,14 +123,9 @@ class ProtobufVersions:
         return kind, lambda payload: convert(parse(payload))
 
 
-class _Step(NamedTuple):
-    """How one field becomes a value."""
-
-    column: str
-    from_newest: bool
-    name: str
-    make: Callable[[Any], Any]
-    optional: bool
+_Step = tuple[str, bool, str, Callable[[Any], Any], bool]
+"""How one field becomes a value: its column, whether it comes from the second parse, its name there, its
+converter, and whether it may be absent. Python unpacks a plain tuple much faster than a named one."""
 
 
 class _Converters:
@@ -159,7 +154,7 @@ class _Converters:
     def _struct(self, written: Any, newer: list[Any], depth: int) -> Reading:
         newest = newer[0] if newer else written
         kinds: dict[str, Type] = {}
-        steps = []
+        steps: list[_Step] = []
         for number in dict.fromkeys(field.number for field in (*newest.fields, *written.fields)):
             own = written.fields_by_number.get(number)
             wanted = newest.fields_by_number.get(number) if newer else None
@@ -173,15 +168,20 @@ class _Converters:
                 versions = [*versions, own or field] if _holds_enums(field) else []
             kinds[column], make = self._field(field, versions, depth)
             optional = field.has_presence and not field.has_default_value
-            steps.append(_Step(column, from_newest, field.name, make, optional))
-        reparse = _reparser(written, newest) if any(step.from_newest for step in steps) else None
+            steps.append((column, from_newest, field.name, make, optional))
+        reparse = _reparser(written, newest) if any(from_newest for _, from_newest, *_ in steps) else None
 
         def convert(message: Any) -> dict[str, Any]:
             reparsed = message if reparse is None else reparse(message)
             row = {}
             for column, from_newest, name, make, optional in steps:
                 parsed = reparsed if from_newest else message
-                row[column] = None if optional and not parsed.HasField(name) else make(getattr(parsed, name))
+                if optional and not parsed.HasField(name):
+                    row[column] = None
+                elif make is _unchanged:  # Most fields are, and the call would cost as much as reading them.
+                    row[column] = getattr(parsed, name)
+                else:
+                    row[column] = make(getattr(parsed, name))
             return row
 
         return struct(kinds.items()), convert
@@ -194,7 +194,12 @@ class _Converters:
             item, make = self._single_value(items, newer_items, depth)
             return pa.map_(key, item), lambda entries: {name: make(entries[name]) for name in sorted(entries)}
         kind, make = self._single_value(field, newer, depth)
-        return (pa.list_(kind), lambda items: list(map(make, items))) if field.is_repeated else (kind, make)
+        if not field.is_repeated:
+            return kind, make
+        # A slice is a list. Iterating over the library's container is slower, since it ends in an exception.
+        if make is _unchanged:
+            return pa.list_(kind), lambda items: items[:]
+        return pa.list_(kind), lambda items: [make(each) for each in items[:]]
 
     def _single_value(self, field: Any, newer: list[Any], depth: int) -> Reading:
         if field.message_type is not None:
@@ -205,7 +210,11 @@ class _Converters:
             values = [value for enum in enums for value in enum.values]
             names = {value.number: value.name for value in reversed(values)}
             return TEXT, lambda number: names.get(number, number)
-        return pa.binary() if field.type == Field.TYPE_BYTES else _SCALARS[field.cpp_type], lambda same: same
+        return pa.binary() if field.type == Field.TYPE_BYTES else _SCALARS[field.cpp_type], _unchanged
+
+
+def _unchanged(scalar: Any) -> Any:
+    return scalar
 
 
 def _local_name(message: Any) -> str:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 from contextlib import suppress
+from itertools import repeat
 from typing import Any
 
 import msgspec
@@ -13,7 +14,7 @@ from rivven_client.formats.schema_ids import SchemaId, id_header, split_id
 from rivven_client.payloads.format import HEADER as SEALED_HEADER
 from rivven_client.records import raw_headers
 from rivven_client.tables.columns import MISFITS, decoded_json
-from rivven_client.tables.schemas import TopicSchemas, Undecodable
+from rivven_client.tables.schemas import Head, TopicSchemas, Undecodable
 
 _ID_HEADERS = {id_header("key"), id_header("value")}
 NOT_JSON = (*MISFITS, msgspec.DecodeError)
@@ -66,14 +67,36 @@ def decode_object(content: bytes) -> dict[str, Any]:
     raise ValueError("the value is not a JSON object")
 
 
+def _has_any(headers: list[Any], names: set[str]) -> bool:
+    """Whether any record of a batch has a header with one of these names."""
+    return not names.isdisjoint(name for pairs in filter(None, headers) for name, _ in pairs)
+
+
 def decode_objects(contents: list[Any], headers: list[Any]) -> list[Any] | None:
     """Decodes a batch of record values at once, if each is a JSON object without a schema id.
 
     Otherwise returns None.
     """
-    if _ID_HEADERS.isdisjoint(name for pairs in filter(None, headers) for name, _ in pairs):
+    if not _has_any(headers, _ID_HEADERS):
         with suppress(*NOT_JSON):
             return list(map(_strict_object, contents))
+    return None
+
+
+def shared_head(schemas: TopicSchemas, contents: list[Any], headers: list[Any], part: str) -> Head | None:
+    """Returns the head with which all keys or values of a batch begin, apart from null ones, or None.
+
+    Most batches have one. That saves reading each record's own, which adds a third to the time of decoding.
+    """
+    present = [each for each in contents if each is not None]
+    if not present or _has_any(headers, {id_header(part), SEALED_HEADER}):
+        return None
+    first = present[0]
+    with suppress(Undecodable):
+        if marked := split_schema_id(first, (), part):
+            head = schemas.head_of(first, *marked)
+            if all(map(bytes.startswith, present, repeat(first[: head.size]))):
+                return head
     return None
 
 
@@ -84,6 +107,9 @@ def decode_batch(
 
     One that cannot be decoded becomes None, with its reason in `bad`.
     """
+    head = shared_head(schemas, contents, headers, part)
+    if head is not None and (loaded := schemas.load_all(head, contents)) is not None:
+        return loaded
     found: list[Any] = [None] * len(contents)
     for index, (content, pairs) in enumerate(zip(contents, headers, strict=True)):
         if content is None:

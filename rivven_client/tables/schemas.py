@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
 from functools import cached_property
-from typing import Any
+from typing import Any, NamedTuple
 
 import msgspec
 
@@ -27,6 +27,14 @@ _Writer = tuple[SchemaId, tuple[int, ...]]
 
 class Undecodable(ValueError):
     """A record cannot be decoded. The text never quotes it."""
+
+
+class Head(NamedTuple):
+    """The bytes before a payload: its schema id and, in Protobuf, its message indexes."""
+
+    size: int
+    schema: RegisteredSchema
+    writer: _Writer
 
 
 @contextmanager
@@ -145,6 +153,19 @@ class TopicSchemas:
             return self._loaders[writer](payload)
         except Exception:  # noqa: BLE001 - the libraries raise many kinds, whose texts may quote the record
             raise Undecodable(f"the record cannot be read with schema {schema_id}") from None
+
+    def head_of(self, content: bytes, schema_id: SchemaId, rest: bytes) -> Head:
+        """Takes a key or value that consists of this schema id and this rest. Raises Undecodable."""
+        schema, writer, payload = self._split(schema_id, rest)
+        return Head(len(content) - len(payload), schema, writer)
+
+    def load_all(self, head: Head, contents: list[bytes | None]) -> list[Any] | None:
+        """Decodes keys or values that begin with one head, or returns None if any of them is undecodable."""
+        size, self.used[head.writer[0]], writer = head
+        with suppress(Exception):  # `load` gives the reason for each.
+            load = self._loaders[writer]
+            return [None if each is None else load(each[size:]) for each in contents]
+        return None
 
     def _split(self, schema_id: SchemaId, content: bytes) -> tuple[RegisteredSchema, _Writer, bytes]:
         schema = self._schema(schema_id)

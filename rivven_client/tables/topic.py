@@ -39,6 +39,7 @@ from rivven_client.tables.record_decoding import (
     is_text,
     keys_values_headers,
     schema_ids,
+    shared_head,
     split_schema_id,
     visible_headers,
 )
@@ -258,6 +259,11 @@ class TopicTable:
 
     def _note_values(self, messages: list[Any], values: list[Any], headers: list[Any]) -> None:
         self._has_values |= any(values)
+        head = shared_head(self._values, values, headers, "value")
+        if head is not None and head.schema.format != "JSON":
+            # In Avro and Protobuf the schema alone gives the columns, so one record stands for all.
+            at = next(at for at, value in enumerate(values) if value is not None)
+            messages, values, headers = [messages[at]], [values[at]], [headers[at]]
         objects, plain, marked, with_ids = decode_objects(values, headers), messages, [], []
         if objects is None:
             objects, plain = [], []
