@@ -22,6 +22,10 @@ class ByteSource(Protocol):
         """
         ...
 
+    def read_into(self, position: int, buffer: memoryview) -> int:
+        """Like `read_at`, but fills `buffer`, and returns the number of bytes."""
+        ...
+
 
 class FileSource:
     """An open file as a byte source. The file stays open as long as the source is in use."""
@@ -33,3 +37,6 @@ class FileSource:
 
     def read_at(self, position: int, size: int) -> bytes:
         return self._file.read(size, position)
+
+    def read_into(self, position: int, buffer: memoryview) -> int:
+        return self._file.read_into(buffer, position)

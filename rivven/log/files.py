@@ -70,6 +70,10 @@ class File(Protocol):
         """At most `size` bytes from `position`; fewer only at the end of the file."""
         ...
 
+    def read_into(self, buffer: memoryview, position: int) -> int:
+        """Like `read`, but fills `buffer`, and returns the number of bytes."""
+        ...
+
     def read_cached(self, size: int, position: int) -> memoryview | None:
         """Like `read`, but only from the page cache: maybe fewer bytes, or None if uncached or unknown."""
         ...
@@ -254,6 +258,13 @@ def load_page_check() -> Callable[[int, int, int], bool] | None:
 _PAGES_CACHED = load_page_check()
 
 
+def read_and_copy(file: File, buffer: memoryview, position: int) -> int:
+    """Implements `File.read_into` by `File.read`."""
+    data = file.read(len(buffer), position)
+    buffer[: len(data)] = data
+    return len(data)
+
+
 class OsFile:
     """A file descriptor, closed with its last reference."""
 
@@ -278,6 +289,14 @@ class OsFile:
             parts.append(part)
             got += len(part)
         return b"".join(parts)
+
+    def read_into(self, buffer: memoryview, position: int) -> int:
+        if not hasattr(os, "preadv"):  # A Python that was built for an old C library lacks it.
+            return read_and_copy(self, buffer, position)
+        got = 0
+        while got < len(buffer) and (count := os.preadv(self._fd, (buffer[got:],), position + got)):
+            got += count
+        return got
 
     def read_cached(self, size: int, position: int) -> memoryview | None:
         if not _NOWAIT:
@@ -672,6 +691,9 @@ class WrappedFile:
 
     def read(self, size: int, position: int) -> bytes:
         return self._file.read(size, position)
+
+    def read_into(self, buffer: memoryview, position: int) -> int:
+        return self._file.read_into(buffer, position)
 
     def read_cached(self, size: int, position: int) -> memoryview | None:
         return self._file.read_cached(size, position)

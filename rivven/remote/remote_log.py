@@ -251,7 +251,9 @@ class RemoteLog(HeadWriter):
             # An upload without a slot for large ones must stay small, even if the estimate was low.
             start = self.end
             limit = min(self.store.sizes.piece_bytes, LONG_MAX if large else 2 * LARGE_BYTES)
-            pending = await read_next_piece(log, start, bound, limit) if start < bound else None
+            pending = (
+                await read_next_piece(log, start, bound, limit, self.store.buffers) if start < bound else None
+            )
             if pending is None:
                 return False
             epochs = self._epochs(self.start, pending.end_offset)
@@ -287,7 +289,9 @@ class RemoteLog(HeadWriter):
         at, limit, is_whole = start, self.store.sizes.piece_bytes, False
         try:
             while at < end and (
-                pending := await read_next_piece(self.log, at, end, limit, or_empty=or_empty)
+                pending := await read_next_piece(
+                    self.log, at, end, limit, self.store.buffers, or_empty=or_empty
+                )
             ):
                 new.append(await self._upload_piece(at, pending))
                 segments.append(pending.segment)

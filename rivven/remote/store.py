@@ -35,6 +35,7 @@ from rivven.remote.bucket import Body, Bucket, BucketError, Conflict, Denied, Mi
 from rivven.remote.cache import ReadCache
 from rivven.remote.faults import UPLOADING, BucketFaults
 from rivven.remote.manifest import HEAD_NAME, MANIFEST_BYTES_MAX, VERSION, Count
+from rivven.remote.piece_buffers import PieceBuffers
 from rivven.remote.write_pacing import WritePace
 
 OWNER_KEY = "owner"
@@ -168,6 +169,7 @@ class RemoteStore:
         self.owner: OwnerMark | None = None
         """This cluster's owner record while it is known to own the prefix, else None."""
         self.cache = ReadCache()
+        self.buffers = PieceBuffers()
         self.pace = WritePace(clock)
         self.changing = asyncio.Semaphore(CHANGES_MAX)
         self.uploading = asyncio.Semaphore(LARGE_UPLOADS_MAX)

@@ -26,6 +26,7 @@ from rivven.log.segment import Segment
 from rivven.log.segment_scan import BatchDamaged, parts_between, scan_headers
 from rivven.records.batch import CorruptBatch
 from rivven.remote.piece import Block, Footer, overlapping_aborts, split_into_blocks
+from rivven.remote.piece_buffers import PieceBuffers
 from rivven.workers.threads import run_on_worker
 
 
@@ -61,7 +62,7 @@ def uploadable_end(log: PartitionLog) -> int:
 
 
 async def read_next_piece(
-    log: PartitionLog, start: int, bound: int, limit: int, *, or_empty: bool = False
+    log: PartitionLog, start: int, bound: int, limit: int, buffers: PieceBuffers, *, or_empty: bool = False
 ) -> PendingPiece | None:
     """Reads the batches for the next upload: at most `limit` bytes of one segment, from offset `start` to at
     most `bound`.
@@ -77,9 +78,8 @@ async def read_next_piece(
     context = log.context
     bound = min(bound, segment_end)
     transactions: dict[int, int] = {}
-    read = partial(
-        _read, context, segment, start, bound, limit, log.config.index_interval_bytes, transactions
-    )
+    interval = log.config.index_interval_bytes
+    read = partial(_read, context, segment, start, bound, limit, interval, transactions, buffers)
     try:
         sealed, position, data, blocks, ends_segment = await run_on_worker(
             context.threads, context.readers, read
@@ -171,6 +171,7 @@ def _read(
     limit: int,
     interval: int,
     transactions: dict[int, int],
+    buffers: PieceBuffers,
 ) -> _BatchesRead:
     """Reads up to `limit` bytes of a segment's batches, from offset `start` to `bound`, on a worker thread.
 
@@ -185,16 +186,14 @@ def _read(
     # A piece is contiguous, so it ends at the segment's next hole.
     stop = next(parts_between(position, written, segment.holes))[1]
     size = min(stop - position, max(limit, header.size_bytes + segment.overhead))
-    data = segment.open(context.cache).read_at(position, size)
-    if len(data) < size:
+    data = buffers.take(size)
+    if segment.open(context.cache).read_into(position, data) < size:
         raise BatchDamaged(position, f"the segment file ends before position {position + size}")
     blocks = split_into_blocks(data, bound, sealed=sealed is not None, transactions=transactions)
     taken = blocks[-1].end if blocks else 0
     if blocks and sealed is None:
         _check_followed(context, segment, position + taken, written, blocks[-1].end_offset)
-    return _BatchesRead(
-        sealed, position, memoryview(data)[:taken], blocks, ends_segment=position + taken == written
-    )
+    return _BatchesRead(sealed, position, data[:taken], blocks, ends_segment=position + taken == written)
 
 
 def _check_followed(context: LogContext, segment: Segment, position: int, end: int, offset: int) -> None:

@@ -15,7 +15,7 @@ import random
 from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass
 
-from rivven.log.files import Buffer, OpenMode
+from rivven.log.files import Buffer, OpenMode, read_and_copy
 from rivven.testing.unsynced import PAGE_BYTES, Directory, Inode
 from rivven_keys.files import FileStatus
 from rivven_shared.symlinks import DanglingLink
@@ -390,6 +390,9 @@ class _CrashFile:
         self._check(False)
         self._files._fault("read", self._path)
         return bytes(self._node.content[position : position + size])
+
+    def read_into(self, buffer: memoryview, position: int) -> int:
+        return read_and_copy(self, buffer, position)
 
     def read_cached(self, size: int, position: int) -> memoryview | None:
         return memoryview(self.read(size, position))

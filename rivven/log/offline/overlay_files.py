@@ -17,7 +17,7 @@ from dataclasses import dataclass, field
 from enum import Enum
 from posixpath import abspath, split
 
-from rivven.log.files import Buffer, File, Files, OpenMode, WrappedFiles
+from rivven.log.files import Buffer, File, Files, OpenMode, WrappedFiles, read_and_copy
 from rivven.log.wal_format import PAGE_BYTES
 from rivven_keys.files import FileStatus
 
@@ -60,6 +60,9 @@ class DraftFile:
             if (page := self._draft.pages.get(number)) is not None:
                 content[in_content] = page[in_page]
         return bytes(content)
+
+    def read_into(self, buffer: memoryview, position: int) -> int:
+        return read_and_copy(self, buffer, position)
 
     def read_cached(self, size: int, position: int) -> memoryview | None:
         return None

@@ -9,6 +9,7 @@ from rivven.log.erasure.record_list import encode_pairs
 from rivven.log.erasure.segments import Search, SegmentEraser
 from rivven.log.segment_rewrite import SourceSegment, Target
 from rivven.records.batch import Record, build_batch
+from rivven.remote.piece_buffers import PieceBuffers
 from rivven.remote.upload_source import read_next_piece
 from tests.unit.log.compacting import COMPACTED, compact
 from tests.unit.log.harness import DIRECTORY, NOW, broker
@@ -62,9 +63,9 @@ def test_upload_does_not_pass_over_the_batches_behind_a_raised_offset():
     files = killed()
     flip(files, 20 * SIZE + 7, 8)
     with broker(files) as b:
-        assert b.run(read_next_piece(b.log, 0, BATCHES, 20 * SIZE)).end_offset == 20
+        assert b.run(read_next_piece(b.log, 0, BATCHES, 20 * SIZE, PieceBuffers())).end_offset == 20
         with pytest.raises(StorageFailed, match="offset 21 after 28"):
-            b.run(read_next_piece(b.log, 0, BATCHES, 21 * SIZE))
+            b.run(read_next_piece(b.log, 0, BATCHES, 21 * SIZE, PieceBuffers()))
         assert not b.log.online
 
 
@@ -79,7 +80,7 @@ def lowered_after_a_clean_stop(offset):
 @pytest.mark.parametrize("offset", range(20, 24))
 def test_upload_does_not_begin_behind_a_lowered_offset(offset):
     with broker(lowered_after_a_clean_stop(offset)) as b, pytest.raises(StorageFailed, match="after"):
-        b.run(read_next_piece(b.log, offset, BATCHES, BATCHES * SIZE))
+        b.run(read_next_piece(b.log, offset, BATCHES, BATCHES * SIZE, PieceBuffers()))
 
 
 @pytest.mark.parametrize("offset", range(20, 24))

@@ -17,6 +17,7 @@ from rivven.log.encryption.sealing import FRAME_OVERHEAD_BYTES
 from rivven.log.offline.verify import verify
 from rivven.log.producer_replay import ProducerReplay
 from rivven.log.resume_point import RESUME_NAME, UNFINISHED_NAME
+from rivven.remote.piece_buffers import PieceBuffers
 from rivven.remote.upload_source import read_next_piece
 from rivven.testing.files import Fault, PowerCut
 from rivven.testing.segment_keys import StaticSegmentKeys
@@ -140,7 +141,7 @@ def test_kill_soon_after_a_roll_does_not_read_the_closed_segment_again(work):
 READERS = {
     "fetch": lambda log: log.reader.read_from_disk(21, 1, BATCHES, at_least_one=True),
     "lookup by time": lambda log: log.reader.offset_for_timestamp(0, BATCHES),
-    "upload": lambda log: read_next_piece(log, 21, BATCHES, 1),
+    "upload": lambda log: read_next_piece(log, 21, BATCHES, 1, PieceBuffers()),
 }
 DAMAGES = {"raised": (7, 0x40), "lowered": (7, 1), "delta": (26, 0x40), "record": (500, 1)}
 

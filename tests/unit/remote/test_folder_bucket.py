@@ -15,7 +15,8 @@ import pytest
 from rivven.remote.bucket import Conflict, NoVerdict
 from rivven.remote.folder.errors import FolderDenied, NoFolder, OtherFolder
 from rivven.remote.folder.files import open_folder
-from rivven.remote.folder.objects import MARKER, WORK, FolderObjects
+from rivven.remote.folder.objects import MARKER, SMALL_BYTES, WORK, FolderObjects
+from rivven.remote.piece_buffers import POOLED_BYTES
 from tests.unit.remote.folders import folder_bucket, prepared
 from tests.unit.waiting import until
 
@@ -41,7 +42,7 @@ def every_call(objects, key="a/head"):
     return [
         partial(objects.put, alive, key, [b"new"], None, False),
         partial(objects.get, alive, key, 0, None),
-        partial(objects.read, alive, key, 0, 1),
+        partial(objects.read_into, alive, key, 0, memoryview(bytearray(1))),
         partial(objects.list, alive, prefix, False),
         partial(objects.folders, alive, prefix),
         partial(objects.holds, alive, prefix),
@@ -140,6 +141,43 @@ def test_etag_follows_the_content_although_size_and_time_repeat(folder):
     os.utime(folder / "head", ns=(before.st_atime_ns, before.st_mtime_ns))
     with pytest.raises(Conflict):
         objects.put(alive, "head", [b"three"], first, False)
+
+
+def test_conditional_and_small_writes_return_the_etag_that_a_read_finds(folder):
+    objects, small, large = objects_of(folder), bytes(SMALL_BYTES), bytes(SMALL_BYTES + 1)
+    etag = objects.put(alive, "head", [large], None, True)
+    assert etag == objects.get(alive, "head", 0, 1).etag
+    assert objects.put(alive, "head", [large, b"more"], etag, False) == objects.get(alive, "head", 0, 1).etag
+    assert objects.put(alive, "probe", [small], None, False) == objects.get(alive, "probe", 0, 1).etag
+    assert objects.put(alive, "piece", [large], None, False) == ""
+
+
+@pytest.mark.parametrize("has_preadv", [True, False])
+def test_records_are_read_in_steps_up_to_the_end_of_the_buffer_or_object(folder, monkeypatch, has_preadv):
+    monkeypatch.setattr("rivven.remote.folder.objects.STEP_BYTES", 3)
+    if not has_preadv:
+        monkeypatch.delattr(os, "preadv", raising=False)
+    objects, content, buffer = objects_of(folder), b"0123456789", memoryview(bytearray(7))
+    objects.put(alive, "piece", [content], None, False)
+    for start in (0, 2, 5, 10, 2**63 - 1):
+        assert buffer[: objects.read_into(alive, "piece", start, buffer)] == content[start:][:7]
+
+
+@on_linux
+@pytest.mark.slow
+async def test_worker_passes_large_pieces_on_unchanged_and_frees_their_memory_afterwards(folder):
+    def resident_bytes():
+        with open(f"/proc/{worker_of(bucket).pid}/statm") as pages:
+            return int(pages.read().split()[1]) * os.sysconf("SC_PAGE_SIZE")
+
+    pieces = {f"piece{n}": os.urandom(3 * POOLED_BYTES - n) for n in range(5)}
+    async with folder_bucket(folder) as bucket:
+        await bucket.put("head", b"small")
+        idle_bytes, buffer = resident_bytes(), memoryview(bytearray(3 * POOLED_BYTES))
+        await asyncio.gather(*(bucket.put(key, content) for key, content in pieces.items()))
+        for key, content in pieces.items():
+            assert bytes(buffer[: await bucket.read_into(key, 0, buffer)]) == content
+        await until(lambda: resident_bytes() < idle_bytes + 2 * POOLED_BYTES)
 
 
 def test_change_leaves_the_draft_of_a_living_writer_alone(folder):

@@ -7,6 +7,7 @@ it: the markers that its transactions lack (`SplitTransactions`), and then the c
 
 from __future__ import annotations
 
+import asyncio
 from collections.abc import Awaitable, Callable, Iterable, Iterator
 
 from rivven.cluster.tiering.replica_bootstrap import snapshot_saver
@@ -29,6 +30,11 @@ from rivven.records.record import Record
 from rivven.remote.manifest import Piece
 from rivven.remote.manifest_reader import ManifestReader
 from rivven.remote.piece import ENDED
+
+QUEUED_BYTES = 512 << 10
+"""After appending this much, a download waits until it is written. Otherwise the decrypted batches of a whole
+piece would wait in the write queue, each in new memory, and the event loop would be held for all of them.
+"""
 
 
 class SplitTransactions:
@@ -178,7 +184,7 @@ class Download:
             await self._append(empty_batch(archive.end - 1, self._now_ms()))
 
     async def _copy(self, piece: Piece) -> None:
-        start = self._start
+        start, queued = self._start, 0
         data, _ = await self._archive.download(piece)
         for batch in batches_of(self._archive, piece, data):
             header = parse_header(batch)
@@ -186,7 +192,17 @@ class Download:
                 await self._create_log(min(header.base_offset, start))
             if self._begun and header.last_offset >= self._log.log_end_offset:
                 await self._append(batch)
+                if (queued := queued + len(batch)) >= QUEUED_BYTES:
+                    await self._wait_until_written()
+                    queued = 0
         await self._log.writer.flush()
+
+    async def _wait_until_written(self) -> None:
+        """It also ends if the write has failed. The next append or flush finds that out."""
+        if (queue := self._log.writer.queue).busy:
+            written = asyncio.Event()
+            queue.when_written(written.set)
+            await written.wait()
 
     async def _create_log(self, offset: int) -> None:
         epochs = self._archive.head.epochs
