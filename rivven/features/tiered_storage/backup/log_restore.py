@@ -11,6 +11,7 @@ import asyncio
 from collections.abc import Awaitable, Callable, Iterable, Iterator
 
 from rivven.cluster.tiering.replica_bootstrap import snapshot_saver
+from rivven.errors import StorageFailed
 from rivven.log.directory import LogDirectory
 from rivven.log.encryption.frame_runs import open_frames
 from rivven.log.encryption.sealing import Seal
@@ -76,12 +77,22 @@ async def append_new(
     log: PartitionLog, batches: Iterable[bytearray], epoch: int, now_ms: int, *, internal: bool = False
 ) -> None:
     """Durably appends batches that have no offsets yet. `internal` ones may use a nearly full disk."""
+    end = log.log_end_offset
     for batch in batches:
-        patch_offset_and_epoch(batch, log.log_end_offset, epoch)
-        await log.replica_writer.append_replica(
-            memoryview(batch), log.log_end_offset, now_ms, internal=internal
-        )
+        patch_offset_and_epoch(batch, end, epoch)
+        end = await log.replica_writer.append_replica(memoryview(batch), end, now_ms, internal=internal)
     await log.writer.flush()
+    _require_end(log, end)
+
+
+def _require_end(log: PartitionLog, end: int) -> None:
+    """Raises StorageFailed unless the log still has all batches that were appended, up to offset `end`.
+
+    A queued write that fails only lowers the log's end. Going on from there would leave a gap like that of
+    compaction, and nobody would miss the records.
+    """
+    if log.log_end_offset < end:
+        raise StorageFailed(f"the disk refused the records from offset {log.log_end_offset} on in {log.path}")
 
 
 def empty_batch(offset: int, now_ms: int) -> bytearray:
@@ -155,6 +166,8 @@ class Download:
         self._start = start
         self._now_ms = archive.store.clock.now_ms
         self._begun = False
+        self._end = 0
+        """The offset after the last batch that was appended, once the log is `_begun`."""
 
     async def run(self, epoch: int, appended: list[bytearray], *, resume: bool) -> None:
         """Downloads the partition's objects from the bucket into the local log. Then adds the batches
@@ -172,7 +185,7 @@ class Download:
         if resume and log.online and log.log_start_offset <= self._start < log.log_end_offset:
             await log.wait_to_open()
             self._begun = True
-            kept_end = log.log_end_offset
+            self._end = kept_end = log.log_end_offset
         async for piece in archive.pieces(self._start):
             if piece.end_offset > kept_end:
                 async with archive.store.uploading:  # The semaphore bounds the pieces in memory.
@@ -180,8 +193,9 @@ class Download:
             self._on_piece(piece.size)
         if not self._begun:
             await self._create_log(self._start)
-        if self._log.log_end_offset < archive.end:  # Compaction or erasure has removed the last batches.
+        if self._end < archive.end:  # Compaction or erasure has removed the last batches.
             await self._append(empty_batch(archive.end - 1, self._now_ms()))
+            await self._flush()
 
     async def _copy(self, piece: Piece) -> None:
         start, queued = self._start, 0
@@ -190,12 +204,17 @@ class Download:
             header = parse_header(batch)
             if not self._begun and header.last_offset >= start:
                 await self._create_log(min(header.base_offset, start))
-            if self._begun and header.last_offset >= self._log.log_end_offset:
+            if self._begun and header.last_offset >= self._end:
                 await self._append(batch)
                 if (queued := queued + len(batch)) >= QUEUED_BYTES:
                     await self._wait_until_written()
                     queued = 0
+        if self._begun:
+            await self._flush()
+
+    async def _flush(self) -> None:
         await self._log.writer.flush()
+        _require_end(self._log, self._end)
 
     async def _wait_until_written(self) -> None:
         """It also ends if the write has failed. The next append or flush finds that out."""
@@ -210,10 +229,12 @@ class Download:
             (epoch, offset) for epoch, _ in epochs[:1]
         ]
         self._log, self._begun = await self._renew(offset, LeaderEpochs(known)), True
+        self._end = offset
 
     async def _append(self, batch: bytearray) -> None:
-        end, epochs = self._log.log_end_offset, self._archive.head.epochs
-        await self._log.replica_writer.append_replica(memoryview(batch), end, self._now_ms(), epochs)
+        writer, epochs = self._log.replica_writer, self._archive.head.epochs
+        _require_end(self._log, self._end)
+        self._end = await writer.append_replica(memoryview(batch), self._end, self._now_ms(), epochs)
 
     async def _finish(self, epoch: int, appended: list[bytearray]) -> None:
         log, now_ms = self._log, self._now_ms()
