@@ -32,6 +32,7 @@ MODULES = (
     "connect_envelopes",
     "field_selection",
     "masks",
+    "match_locator",
     "outcome_collector",
     "pattern_search",
     "patterns",

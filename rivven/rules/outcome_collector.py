@@ -70,8 +70,10 @@ class Tally:
         match's rule rejects the record.
         """
         refused: RecordRefused | None = None
-        for (rule, field, pattern, severity, action), count in found.items():
-            finding = Finding(rule, self.field(part, field), pattern, severity, action)
+        for finding, count in found.items():
+            rule, field, pattern, severity, action = finding
+            if (shown := self.field(part, field)) != field:
+                finding = Finding(rule, shown, pattern, severity, action)
             if action == "reject" and self._rejects and refused is None:
                 refused = RecordRefused(rule, finding.field, f"the content matches the pattern {pattern}")
             if finding not in self.findings and len(self.findings) >= FINDINGS_MAX:

@@ -80,7 +80,7 @@ def _merge_spans(spans: list[tuple[int, int, int]]) -> list[tuple[int, int, int]
     return sorted(joined)
 
 
-class _Search:
+class Search:
     """A compiled lookup, and the indexes of the patterns that share it."""
 
     def __init__(self, expression: Any, lookup: _Lookup, indexes: list[int]) -> None:
@@ -89,9 +89,35 @@ class _Search:
         self.builtin = lookup.builtin
         self._value_group: int = expression.groups if lookup.builtin else 0
         self.indexes = indexes
+        # Raw bytes have other surroundings than the text inside them, so anchors must not count there.
+        anywhere = _without_anchors(lookup.regex)
+        is_same = anywhere == lookup.regex
+        self._in_raw_bytes = expression if is_same else re2.compile(anywhere.encode(), _re2_options(False))
+        self._finds_whole_match = is_same and lookup.builtin and not self._value_group
+        """Whether a text that matches as a whole is what a search in it finds. Only built-in regexes take the
+        longest match.
+        """
+        self._located: bytes | None = None
+
+    def locate(self, raw: bytes, start: int, end: int) -> int:
+        """Returns the first position at which a match may begin in a text within `raw[start:end]`, or -1."""
+        match = self._in_raw_bytes.search(raw, start, end)
+        if match is None:
+            return -1
+        span: tuple[int, int] = match.span()
+        if self._finds_whole_match:
+            self._located = raw[span[0] : span[1]]
+        return span[0]
+
+    def forget(self) -> None:
+        self._located = None
 
     def next_span(self, text: bytes, position: int) -> tuple[int, int] | None:
         """Returns the start and end of the value in the first match from `position` on."""
+        # Often a field holds nothing but the value, which `locate` has just matched.
+        located = self._located
+        if position == 0 and located is not None and text == located:
+            return 0, len(text)
         match = self._expression.search(text, position)
         return None if match is None else match.span(self._value_group)
 
@@ -107,12 +133,12 @@ class Matcher:
         self._set = re2.Set.SearchSet(_re2_options(False))
         # Several rules often name the same built-in pattern, which is then compiled and searched once.
         wanted: dict[_Lookup, list[int]] = {}
-        self._searches: list[_Search] = []
+        self._searches: list[Search] = []
         for index, (name, regex, checked) in enumerate(patterns):
             for search in _lookups_for_pattern(name, regex, checked):
                 if search not in wanted:
                     wanted[search] = []
-                    self._searches.append(_Search(self._add(name, search), search, wanted[search]))
+                    self._searches.append(Search(self._add(name, search), search, wanted[search]))
                 wanted[search].append(index)
         try:
             self._set.Compile()
@@ -137,22 +163,28 @@ class Matcher:
         """
         return self._set.Match(raw) is not None
 
+    def candidates(self, raw: bytes) -> list[Search]:
+        """Returns the searches that pass the prefilter of `may_hold`."""
+        indexes: list[int] | None = self._set.Match(raw)
+        return [] if indexes is None else [self._searches[index] for index in indexes]
+
     def find(self, text: bytes) -> list[tuple[int, int, int]]:
         """Returns (start, end, pattern index) for each match, in order. Matches of different patterns may
         overlap.
         """
-        candidates = self._set.Match(text)
-        if candidates is None:
-            return []
         found: list[tuple[int, int, int]] = []
-        for candidate in candidates:
-            search = self._searches[candidate]
+        for search in self.candidates(text):
             for start, end in _match_spans(search, text):
-                found += [(start, end, index) for index in search.indexes]
+                for index in search.indexes:
+                    found.append((start, end, index))
         return _merge_spans(found) if len(found) > 1 else found
 
 
-def _match_spans(search: _Search, text: bytes) -> list[tuple[int, int]]:
+def _is_before_another_group(text: bytes, end: int) -> bool:
+    return end < len(text) and _ANOTHER_GROUP.match(text, end) is not None
+
+
+def _match_spans(search: Search, text: bytes) -> list[tuple[int, int]]:
     found: list[tuple[int, int]] = []
     skipped = _NAME_OR_FIRST_WORD if search.builtin else _FIRST_WORD
     position = 0
@@ -167,7 +199,7 @@ def _match_spans(search: _Search, text: bytes) -> list[tuple[int, int]]:
             end = search.check(text, start, reach)
             # A true match may begin inside a false positive, as a card number does after a year. In a row of
             # numbers it may also begin inside a match that passed its check by chance.
-            inside = not end or (search.builtin and _ANOTHER_GROUP.match(text, end) is not None)
+            inside = not end or (search.builtin and _is_before_another_group(text, end))
         word = skipped.match(text, start, reach) if inside else None
         position = word.end() if word else end
         if found and start < found[-1][1]:

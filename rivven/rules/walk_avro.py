@@ -239,7 +239,7 @@ class AvroWalker(Walker):
             text = data[start:end]
             masked = _masked_uuid(mask, text, node.zero) if len(node.zero) else mask.text(text)
             self._replace_with_length(data, at, end, masked)
-        elif hook is not None or self._texts.may_select(data, start, end):
+        elif self._texts.may_change(data, start, end, hook):
             new = self._inspect_unselected(node, data[start:end], hook)
             if new is not None:
                 self._replace_with_length(data, at, end, new)
@@ -273,7 +273,7 @@ class AvroWalker(Walker):
     ) -> bytes | None:
         mask = node.mask
         if mask is None:
-            if hook is None and not self._texts.may_select(data, start, end):
+            if not self._texts.may_change(data, start, end, hook):
                 return None
             return self._inspect_unselected(node, data[start:end], hook)
         if mask.any_token and node.logical in ("", "uuid", CONNECT_DECIMAL):

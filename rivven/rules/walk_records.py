@@ -18,6 +18,7 @@ from rivven.records.limits import RECORD_ERRORS_MAX
 from rivven.records.sealed_values import KEY_HEADER, SealedValue, find_sealed
 from rivven.rules.key_headers import unusual_field_names
 from rivven.rules.masks import Growth
+from rivven.rules.match_locator import MatchLocator
 from rivven.rules.outcome_collector import RecordRefused, Tally
 from rivven.rules.outcomes import WITHHELD_HEADER, NeedsWorker, RuleCounts
 from rivven.rules.pattern_search import Watches
@@ -57,6 +58,8 @@ _INSPECTED_ON_LOOP: Final = 4 << 10
 """The most bytes of records that are searched for patterns on the event loop. A string full of false
 positives takes 6 ms for each KiB.
 """
+_FIRST_LOOK_BYTES: Final = 1024
+"""The prefilter does not stop at a match, so it is tried on this much of a batch before it reads all."""
 _GROWTH_ON_LOOP: Final = 4
 """On the event loop, masks may grow a batch by at most this multiple of the work budget."""
 
@@ -114,7 +117,8 @@ class RecordWalker:
         self._values = PayloadRules(
             plan, rules, catalog, self.tally, detecting, growth, False, way == WRITING
         )
-        self._watches = [watches for watches in (self._values.watches, detecting) if watches.all]
+        matchers = (self._values.watches.matcher, detecting.matcher)
+        self._matchers = [matcher for matcher in matchers if matcher is not None]
         self._listed: set[bytes] | None = None
         """The names of the record headers that every mask lets through. None if there is no mask."""
         self._guards_key_header = ""
@@ -157,8 +161,9 @@ class RecordWalker:
         """Returns the rewritten records, or None if all are unchanged. Raises RecordsUnreadable."""
         self.kept = count
         self._seen += count
-        matches = self._may_match(body)
-        escapes = bool(self._watches) and b"\\" in body
+        matches = len(body) > _FIRST_LOOK_BYTES and self._may_match(body[:_FIRST_LOOK_BYTES])
+        matches = matches or self._may_match(body)
+        escapes = bool(self._matchers) and b"\\" in body
         if not (self._values.always or matches or escapes):
             return None
         self._catalog.begin_batch()
@@ -167,19 +172,25 @@ class RecordWalker:
         parts: list[bytes] = []
         self._parts = parts
         self._at = self._copied = self._grown = self._folded = 0
+        locator = MatchLocator(self._matchers, body, work_max is None) if matches else None
         try:
-            self._walk_records(body, count, matches, escapes, work_max)
+            self._walk_records(body, count, locator, escapes, work_max)
         except IndexError:
             raise _malformed_error() from None
+        finally:
+            if locator is not None:
+                locator.close()
         if not parts:
             return None
         parts.append(body[self._copied :])
         return b"".join(parts)
 
     def _walk_records(
-        self, body: bytes, count: i64, matches: bool, escapes: bool, work_max: int | None
+        self, body: bytes, count: i64, locator: MatchLocator | None, escapes: bool, work_max: int | None
     ) -> None:
-        """Apply the rules to each of a batch's `count` records, which must fill `body` exactly."""
+        """Apply the rules to each of a batch's `count` records, which must fill `body` exactly. There is no
+        `locator` if no pattern can match in the raw bytes.
+        """
         size: i64 = len(body)
         room: i64 = INFLATE_BYTES_MAX - size if work_max is None else _GROWTH_ON_LOOP * work_max
         index: i64 = 0
@@ -189,13 +200,15 @@ class RecordWalker:
             if end < 0:
                 raise _malformed_error()
             # Searching raw bytes is cheap. Only a record that may match is inspected field by field.
-            inspect = (matches or escapes) and self._may_contain_match(body[start:end], matches)
+            inspect = locator is not None and locator.begin_record(start, end)
+            if escapes and not inspect:
+                inspect = self._may_match_unescaped(body[start:end])
             if inspect:
                 self._charge_search(end - start)
             self.tally.record = index
             try:
                 if inspect or self._values.always:
-                    self._walk_record(body, start, end, inspect)
+                    self._walk_record(body, start, end, inspect, locator)
             except RecordRefused as refused:
                 self.tally.refuse(refused)
                 # One refusal rejects a written batch. The walk goes on only to report more of them.
@@ -233,17 +246,13 @@ class RecordWalker:
         self._grown += self._append_part(_size_prefix(len(record)) + record) - (end - start)
 
     def _may_match(self, raw: bytes) -> bool:
-        for watches in self._watches:  # noqa: SIM110
-            if watches.may_hold(raw):
+        for matcher in self._matchers:  # noqa: SIM110
+            if matcher.may_hold(raw):
                 return True
         return False
 
-    def _may_contain_match(self, record: bytes, matches: bool) -> bool:
-        """Whether a pattern may match in the record. The raw bytes are searched, and then the bytes with JSON
-        escapes resolved.
-        """
-        if matches and self._may_match(record):
-            return True
+    def _may_match_unescaped(self, record: bytes) -> bool:
+        """Whether a pattern may match in the record once its JSON escapes are resolved."""
         for _ in range(TEXT_LEVELS_MAX + 1):  # JSON in a text has its own escapes.
             plain = unescaped(record) if b"\\" in record else record
             if len(plain) == len(record):
@@ -253,7 +262,9 @@ class RecordWalker:
             record = plain
         return False
 
-    def _walk_record(self, body: bytes, start: i64, end: i64, inspect: bool) -> None:
+    def _walk_record(
+        self, body: bytes, start: i64, end: i64, inspect: bool, locator: MatchLocator | None
+    ) -> None:
         head = self._at
         self._at += 1
         self._skip_number(body)
@@ -283,7 +294,7 @@ class RecordWalker:
         if sealed is not None:
             value = self._walk_sealed(sealed, body[value_start:value_end], value_id, inspect)
         elif value_end >= 0:
-            value = self._values.apply(body, value_start, value_end, value_id, inspect)
+            value = self._values.apply(body, value_start, value_end, value_id, inspect, locator)
         if key_end >= 0 and (inspect or self._keys.always):
             key = self._keys.apply(body, key_start, key_end, key_id, inspect)
         elif key_end >= 0 and key_id is not None and self._listed is not None:

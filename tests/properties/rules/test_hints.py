@@ -6,24 +6,10 @@ import pytest
 
 from rivven.rules.builtin_patterns import BUILTIN_PATTERNS
 from rivven.rules.patterns import Matcher
+from tests.properties.rules.personal_texts import SIGNS, VALUES
 from tests.seeds import seeds
 
 SEEDS = seeds(1)
-SIGNS = [*"0159aK ./:-+()@%_", "", "%40", "\u00a0", "\u2011", "\u0663", "\u017f", "\u212a"]
-# Each spelling has a value that is as short as possible.
-VALUES = {
-    "credit_card": ["4012 8888 8888 1881", "4222222222222", "4012 888 888", "500000000009"],
-    "iban": [
-        "NO9386011117947",
-        "GB82 WEST 1234 5698 7654 32",
-        "\u017f\u212a9386011117947",
-        "GB82 1234abcdef",
-    ],
-    "ssn": ["219-09-9999", "219 09 9999", "SSN: 219099999"],
-    "email": ["a@example.org", "kim%40example.org", "用户@例子.测试"],
-    "ip_address": ["192.0.2.8", "fe80::1", "2001:db8::", "::ffff:192.0.2.8"],
-    "phone": ["+44 7700 900461", "+2901234", "+33.1.99.00.12.34", "020 7946 0958", "tel 5550199"],
-}
 
 
 @pytest.mark.parametrize("seed", SEEDS)
@@ -47,6 +33,16 @@ def test_pattern_has_the_same_matches_with_and_without_its_hints(name, checked, 
             changed = text[:at] + rng.choice(["", rng.choice(SIGNS)]) + text[at + rng.randrange(2) :]
             if is_found(changed):
                 text = changed
+
+
+@pytest.mark.parametrize("name", BUILTIN_PATTERNS)
+def test_each_hint_that_matches_a_text_also_matches_it_within_raw_bytes(name):
+    matcher = Matcher([(name, "", True)])
+    for text in [*VALUES[name], "07700900461"]:
+        alone = set(matcher.candidates(text.encode()))
+        for byte in range(256):
+            around = bytes([byte])
+            assert alone <= set(matcher.candidates(around + text.encode() + around)), (text, around)
 
 
 def test_own_regex_keeps_its_first_alternative():
