@@ -1,4 +1,4 @@
-"""Lets `rivven consume --group` finish its record and commit before a signal ends it."""
+"""Lets `rivven consume --group` finish its batch and commit before a signal ends it."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ if TYPE_CHECKING:
     from rivven_client.consumer.record_reader import RecordReader
 
 WRITE_GRACE_S = 2
-"""How long after the signal a blocked write may go on. Then its record stays uncommitted."""
+"""How long after the signal a batch may go on. Then its unwritten records stay uncommitted."""
 
 _ENDING = (signal.SIGTERM, signal.SIGINT, signal.SIGHUP)
 
