@@ -99,7 +99,10 @@ class CrashFolderBucket:
         return self._objects.get(self.pulse, key, start, length)
 
     async def read_into(self, key: str, start: int, buffer: memoryview) -> int:
-        return self._objects.read_into(self.pulse, key, start, buffer)
+        data = bytearray()
+        self._objects.read(self.pulse, key, start, len(buffer), data.extend)
+        buffer[: len(data)] = data
+        return len(data)
 
     async def list(self, prefix: str, *, shallow: bool = False) -> Sequence[Listed]:
         return self._objects.list(self.pulse, prefix, shallow)

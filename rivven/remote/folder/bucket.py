@@ -203,10 +203,7 @@ class _FolderProcess:
             link = self._connect(call)
             _set_timeout(link, START_SECONDS)
             send(link, call.request, call.parts)
-            answer, data = receive(link, call.into)
-            _set_timeout(link, self._silent_seconds)
-            while answer is None:
-                answer, data = receive(link, call.into)
+            answer, data = self._receive_answer(link, call.into)
         except BlockingIOError:
             with self._lock:
                 if self._control is not None:
@@ -221,6 +218,16 @@ class _FolderProcess:
         error, value, folder_id = answer
         self._folder_id = self._folder_id or folder_id
         return error, value, data
+
+    def _receive_answer(self, link: socket.socket, into: memoryview | None) -> tuple[Any, Any]:
+        """Returns the answer and its body, or the part of `into` that the frames before it have filled."""
+        answer, data = receive(link, into)
+        _set_timeout(link, self._silent_seconds)
+        filled = len(data)
+        while answer is None:
+            answer, data = receive(link, None if into is None else into[filled:])
+            filled += len(data)
+        return answer, data if into is None else into[:filled]
 
     def close(self) -> None:
         with self._lock:

@@ -42,7 +42,7 @@ def every_call(objects, key="a/head"):
     return [
         partial(objects.put, alive, key, [b"new"], None, False),
         partial(objects.get, alive, key, 0, None),
-        partial(objects.read_into, alive, key, 0, memoryview(bytearray(1))),
+        partial(objects.read, alive, key, 0, 1, [].append),
         partial(objects.list, alive, prefix, False),
         partial(objects.folders, alive, prefix),
         partial(objects.holds, alive, prefix),
@@ -153,14 +153,15 @@ def test_conditional_and_small_writes_return_the_etag_that_a_read_finds(folder):
 
 
 @pytest.mark.parametrize("has_preadv", [True, False])
-def test_records_are_read_in_steps_up_to_the_end_of_the_buffer_or_object(folder, monkeypatch, has_preadv):
-    monkeypatch.setattr("rivven.remote.folder.objects.STEP_BYTES", 3)
+def test_file_is_read_up_to_its_end_or_that_of_the_buffer(folder, monkeypatch, has_preadv):
     if not has_preadv:
         monkeypatch.delattr(os, "preadv", raising=False)
-    objects, content, buffer = objects_of(folder), b"0123456789", memoryview(bytearray(7))
-    objects.put(alive, "piece", [content], None, False)
-    for start in (0, 2, 5, 10, 2**63 - 1):
-        assert buffer[: objects.read_into(alive, "piece", start, buffer)] == content[start:][:7]
+    content, buffer = b"0123456789", memoryview(bytearray(7))
+    (folder / "piece").write_bytes(content)
+    with open_folder(str(folder)) as files:
+        file = files.open("piece", "read")
+        for start in (0, 2, 5, 10, 99):
+            assert buffer[: file.read_into(buffer, start)] == content[start:][:7]
 
 
 @on_linux
