@@ -23,9 +23,9 @@ from benches.harness.brokers import RELAXED, Rivven
 from benches.harness.librdkafka import produce_for
 from benches.harness.measures import Pair
 from benches.harness.report import Report
-from rivven.app.process_tuning import bound_allocator
 from rivven.clock import SystemClock
 from rivven.config.topic_settings import TopicConfig
+from rivven.core.allocator import bound_allocator
 from rivven.log.context import LogLimits
 from rivven.log.directory import LogDirectory
 from rivven.log.encryption.sealing import ALGORITHMS

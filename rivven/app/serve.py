@@ -26,7 +26,6 @@ from rivven.app.event_loop import loop_factory
 from rivven.app.host_checks import warn_about_host
 from rivven.app.missing_data_check import require_data
 from rivven.app.process_tuning import (
-    bound_allocator,
     freeze_late_imports,
     freeze_startup_objects,
     raise_descriptor_limit,
@@ -37,6 +36,7 @@ from rivven.app.systemd import notify
 from rivven.clock import SystemClock
 from rivven.config.models import Config
 from rivven.config.start_warnings import start_warnings
+from rivven.core.allocator import bound_allocator
 from rivven.core.plugin_lookup import installed_plugins
 from rivven.core.start_failures import ExitCode, StartFailed
 from rivven.core.tasks import Tasks

@@ -17,6 +17,7 @@ import traceback
 from importlib import import_module
 from typing import BinaryIO
 
+from rivven.core.allocator import bound_allocator
 from rivven.workers.jobs import (
     FRAME_BYTES_MAX,
     SYNC_FAILED,
@@ -27,6 +28,12 @@ from rivven.workers.jobs import (
     unframe,
 )
 from rivven.workers.registry import find_job
+
+REUSED_BLOCK_BYTES = 8 << 20
+"""Smaller blocks reuse the memory of earlier jobs, where new memory would cost a fault for each page.
+
+That includes the buffers of 4 MiB with which segments are rewritten.
+"""
 
 
 def main() -> None:
@@ -40,6 +47,7 @@ def main() -> None:
         # A system call filter may forbid this, and work at the usual priority is better than none.
         with contextlib.suppress(OSError):
             os.nice(niceness)
+    bound_allocator(REUSED_BLOCK_BYTES)
     results = os.fdopen(os.dup(1), "wb", buffering=0)
     os.dup2(2, 1)  # whatever prints goes to the log, not into the pipe
     jobs: queue.SimpleQueue[bytes] = queue.SimpleQueue()

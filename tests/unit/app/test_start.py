@@ -18,7 +18,6 @@ import pytest
 from rivven.app.process_tuning import (
     OBJECTS_TO_SETTLE,
     SWITCH_INTERVAL_S,
-    bound_allocator,
     freeze_after_growth,
     freeze_startup_objects,
     raise_descriptor_limit,
@@ -26,6 +25,7 @@ from rivven.app.process_tuning import (
 )
 from rivven.app.serve import announce_ready, print_failure
 from rivven.app.storage import open_files
+from rivven.core.allocator import bound_allocator
 from rivven.core.start_failures import ExitCode, StartFailed, address_failure
 from tests.unit.waiting import until
 
@@ -145,7 +145,7 @@ async def test_heap_is_trimmed_once_after_a_flood_has_ended(monkeypatch: pytest.
 
 ALLOCATING_THREAD = """
 import ctypes, threading
-from rivven.app.process_tuning import bound_allocator
+from rivven.core.allocator import bound_allocator
 bound_allocator()
 thread = threading.Thread(target=bytearray, args=(1 << 20,))
 thread.start()
