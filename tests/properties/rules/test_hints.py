@@ -17,7 +17,8 @@ SEEDS = seeds(1)
 @pytest.mark.parametrize("name", BUILTIN_PATTERNS)
 def test_pattern_has_the_same_matches_with_and_without_its_hints(name, checked, seed, monkeypatch):
     rng, hinted = random.Random(seed), Matcher([(name, "", checked)])
-    monkeypatch.setitem(BUILTIN_PATTERNS, name, [each._replace(hint="") for each in BUILTIN_PATTERNS[name]])
+    without_hints = tuple(each._replace(hint="") for each in BUILTIN_PATTERNS[name])
+    monkeypatch.setitem(BUILTIN_PATTERNS, name, without_hints)
     plain = Matcher([(name, "", checked)])
 
     def is_found(text):
