@@ -37,6 +37,7 @@ MODULES = (
     "pattern_search",
     "patterns",
     "payloads",
+    "pii_addresses",
     "schema_catalog",
     "text_hook",
     "walk_avro",
