@@ -173,7 +173,7 @@ class _Converters:
 
         def convert(message: Any) -> dict[str, Any]:
             reparsed = message if reparse is None else reparse(message)
-            row = {}
+            row: dict[str, Any] = {}
             for column, from_newest, name, make, optional in steps:
                 parsed = reparsed if from_newest else message
                 if optional and not parsed.HasField(name):
