@@ -12,6 +12,7 @@ from confluent_kafka import KafkaError
 from rivven.testing import Broker
 from rivven_cli.consume.commands import BATCH_RECORDS
 from rivven_client import sync
+from rivven_client.consumer import record_reader
 from rivven_client.consumer.record_reader import RecordReader, Start, readable_ends
 from rivven_client.failures import ClientFailed
 from tests.cli.in_process import run_command
@@ -110,6 +111,17 @@ def test_signal_that_cuts_a_batch_short_commits_the_lines_of_the_file(orders, tm
     written = numbers((tmp_path / "out").read_text())
     assert written == list(range(orders.committed()))
     assert consumed(orders, "--exit-at-end")[0] in (len(written), int("7" * 100))
+
+
+def test_run_to_the_end_outwaits_the_session_of_a_killed_member(orders, tmp_path, monkeypatch):
+    settings = tmp_path / "settings"
+    settings.write_text("session.timeout.ms=12000\nheartbeat.interval.ms=100\n")
+    words = orders.command("--from-beginning", "--command-config", str(settings))
+    with running(words, tmp_path / "out"):
+        until(lambda: orders.committed() == RECORDS)
+    orders.write([RECORDS + 1])
+    monkeypatch.setattr(record_reader, "END_TIMEOUT_S", 6)
+    assert consumed(orders, "--exit-at-end", "--timeout", "6") == [RECORDS + 1]
 
 
 @pytest.mark.parametrize("strategy", ["range", "cooperative-sticky"])
