@@ -17,7 +17,6 @@ from dataclasses import replace
 from functools import partial
 from itertools import cycle, islice, pairwise, product
 from pathlib import Path
-from typing import TypeVar
 
 from benches.harness import counting, measures
 from benches.harness.brokers import RELAXED
@@ -37,7 +36,6 @@ REQUESTS = 16
 """Each function counts as often as in the lower quartile of them, so that periodic tasks do not."""
 PRODUCE_VERSION, FETCH_VERSION = 9, 12
 
-T = TypeVar("T")
 Meter = Callable[[Side, Callable[[], None]], list[Counter[str]]]
 Counts = dict[tuple[str, str], dict[str, float]]
 """By load and work, the calls for each batch by their names."""
@@ -139,7 +137,7 @@ def system_calls(side: Side, step: Callable[[], None]) -> list[Counter[str]]:
     ]
 
 
-def _between(side: Side, step: Callable[[], None], look: Callable[[], T]) -> list[T]:
+def _between[T](side: Side, step: Callable[[], None], look: Callable[[], T]) -> list[T]:
     seen = [look()]
     for _ in range(REQUESTS):
         step()

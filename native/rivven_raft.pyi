@@ -2,10 +2,9 @@
 
 import socket
 from collections.abc import Callable, Iterable, Sequence
-from typing import TypeAlias
 
-_Records: TypeAlias = list[tuple[bytes, bytes]]
-_Messages: TypeAlias = list[tuple[int, bytes, bool]]
+type _Records = list[tuple[bytes, bytes]]
+type _Messages = list[tuple[int, bytes, bool]]
 
 class EntriesLost(Exception):
     """The leader has proved that this member no longer has entries that it acknowledged."""

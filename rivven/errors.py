@@ -8,16 +8,12 @@ not see.
 
 from __future__ import annotations
 
-from typing import TypeVar
-
 from rivven_shared.errors import ErrorCode as ErrorCode
 from rivven_shared.errors import RivvenError as RivvenError
 from rivven_shared.errors import StorageFailed as StorageFailed
 
-_Error = TypeVar("_Error", bound=BaseException)
 
-
-def without_traceback(error: _Error) -> _Error:
+def without_traceback[Error: BaseException](error: Error) -> Error:
     """Returns the error without its traceback and its causes, so that it can be kept as a value.
 
     A traceback holds the variables of its frames and their callers. If the error is among them, they form a
@@ -27,7 +23,7 @@ def without_traceback(error: _Error) -> _Error:
     return error
 
 
-def copy_to_raise(error: _Error) -> _Error:
+def copy_to_raise[Error: BaseException](error: Error) -> Error:
     """Returns a copy of an error that is kept as a value. Raising the original would give it a traceback
     again, and so make the cycle that `without_traceback` has avoided.
     """

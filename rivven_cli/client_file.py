@@ -12,7 +12,7 @@ import stat
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager, suppress
 from pathlib import Path
-from typing import Any, TypeVar
+from typing import Any
 
 import click
 
@@ -25,15 +25,13 @@ from rivven_shared.file_owners import why_failed
 from rivven_shared.java_properties import escape_value
 from rivven_shared.token_text import TOKEN_USER
 
-Command = TypeVar("Command", bound=Callable[..., Any])
-
 LIBRDKAFKA, JAVA = "librdkafka", "java"
 SCRAM = ("SCRAM-SHA-256", "SCRAM-SHA-512")
 _HOST_NAME_CHECK = "ssl.endpoint.identification.algorithm"
 _CERTIFICATE = re.compile(r"-----BEGIN ((?:TRUSTED )?CERTIFICATE)-----[^-]+-----END \1-----")
 
 
-def client_file_options(command: Command) -> Command:
+def client_file_options[Command: Callable[..., Any]](command: Command) -> Command:
     """Adds --client-file and --client-format to a command."""
     path = click.option(
         "--client-file",

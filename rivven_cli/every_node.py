@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Sequence
 from functools import cached_property
-from typing import TYPE_CHECKING, TypeVar
+from typing import TYPE_CHECKING
 
 from rivven_cli.session import CliSession
 from rivven_client.admin import rest
@@ -15,8 +15,6 @@ if TYPE_CHECKING:
     from rivven_client.admin.http import AdminApi
     from rivven_client.admin.nodes import NodeFinder
     from rivven_shared.admin_answers import ClusterInfo, NodeInfo, NodeUrl, NodeUrls
-
-Answer = TypeVar("Answer")
 
 
 class EveryNode:
@@ -70,14 +68,14 @@ class EveryNode:
                 raise failure
         raise ClientFailed("the node is unknown or is not running", FailureKind.NOT_FOUND)
 
-    def listings(self, call: rest.GetAll[Answer], **query: str) -> dict[str, list[Answer]]:
+    def listings[Answer](self, call: rest.GetAll[Answer], **query: str) -> dict[str, list[Answer]]:
         """Returns the list that each node answers with, by the node's id prefix ("NODE/").
 
         Nodes that do not answer are left out, and `require_complete` reports them.
         """
         return self.answers(lambda admin: list(call(admin, query=query)))
 
-    def answers(self, ask: Callable[[AdminApi], Answer]) -> dict[str, Answer]:
+    def answers[Answer](self, ask: Callable[[AdminApi], Answer]) -> dict[str, Answer]:
         """Calls `ask` on each node's Admin API, and returns the answers by the node's id prefix ("NODE/")."""
         found = {}
         self._missed |= self._finder.missing
@@ -116,7 +114,7 @@ class EveryNode:
         if reasons:
             raise ClientFailed("; ".join(reasons), FailureKind.UNREACHABLE, hint=OTHER_NODE_HINT)
 
-    def ask_responsible_node(self, ask: Callable[[AdminApi], Answer]) -> Answer:
+    def ask_responsible_node[Answer](self, ask: Callable[[AdminApi], Answer]) -> Answer:
         """Returns the answer of the one responsible node, such as a coordinator.
 
         The others refuse, so it does not matter to which node a URL leads.

@@ -9,7 +9,7 @@ from copy import copy
 from dataclasses import replace
 from functools import cached_property, wraps
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, Concatenate, ParamSpec, TypeVar
+from typing import TYPE_CHECKING, Any, Concatenate
 
 import click
 
@@ -28,8 +28,6 @@ if TYPE_CHECKING:
     from rivven_client.formats.registry import RegistryApi
     from rivven_client.profile import Profile
 
-P = ParamSpec("P")
-Result = TypeVar("Result")
 
 TIMEOUT_S = 15.0
 
@@ -346,7 +344,7 @@ def session_of(ctx: click.Context) -> CliSession:
     return CliSession(ctx.meta.get(TYPED, {}))
 
 
-def pass_session(function: Callable[Concatenate[CliSession, P], Result]) -> Callable[P, Result]:
+def pass_session[**P, Result](function: Callable[Concatenate[CliSession, P], Result]) -> Callable[P, Result]:
     """Decorates a command so that it receives a `CliSession` built from the connection options."""
 
     @wraps(function)

@@ -17,9 +17,7 @@ from types import NoneType, UnionType
 from typing import (
     Any,
     Literal,
-    ParamSpec,
     Protocol,
-    TypeVar,
     Union,
     Unpack,
     get_args,
@@ -29,9 +27,6 @@ from typing import (
 
 from rivven_client.failures import WrongArgument
 from rivven_client.formats import Format
-
-Given = ParamSpec("Given")
-Result = TypeVar("Result")
 
 _UNIONS = (Union, UnionType)
 _MAY_BE_NONE = ("servers", "profile", "tls", "payloads", "instance_id", "admin_url", "partitions")
@@ -72,7 +67,7 @@ def check_options(options: Mapping[str, object], known: type) -> None:
             raise WrongArgument(f"{name} must not be below 0")
 
 
-def checked(function: Callable[Given, Result]) -> Callable[Given, Result]:
+def checked[**Given, Result](function: Callable[Given, Result]) -> Callable[Given, Result]:
     """Decorates a function to raise WrongArgument if an argument does not match its annotation."""
     signature = inspect.signature(function)
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from datetime import timedelta
 from types import TracebackType
-from typing import Generic, Self, Unpack
+from typing import Any, Self, Unpack
 
 from rivven_client.admin import rest
 from rivven_client.admin.calls import Calls, changes, reads
@@ -12,7 +12,7 @@ from rivven_client.arguments import check, check_options
 from rivven_client.connection import DEFAULT_TIMEOUT_S, Connection
 from rivven_client.credentials import Login, profile_for
 from rivven_client.failures import WrongArgument
-from rivven_client.formats import BYTES, Format, Sendable
+from rivven_client.formats import BYTES, Format
 from rivven_client.formats.registry_detection import as_registry_format
 from rivven_shared.names import CACHE_PREFIX
 
@@ -26,7 +26,7 @@ def cache_settings(ttl_ms: int) -> dict[str, str]:
     return {"cleanup.policy": "compact,delete", "retention.ms": str(ttl_ms)}
 
 
-class Cache(Calls, Generic[Sendable]):
+class Cache[Sendable = Any](Calls):
     """One cache of the login's namespace. Threads may share it."""
 
     def __init__(

@@ -5,15 +5,15 @@ from __future__ import annotations
 import asyncio
 from datetime import timedelta
 from types import TracebackType
-from typing import Generic, Self, Unpack
+from typing import Any, Self, Unpack
 
 from rivven_client.cache import Cache as Blocking
 from rivven_client.connection import DEFAULT_TIMEOUT_S
 from rivven_client.credentials import Login
-from rivven_client.formats import BYTES, Format, Sendable
+from rivven_client.formats import BYTES, Format
 
 
-class Cache(Generic[Sendable]):
+class Cache[Sendable = Any]:
     """An asyncio client of one cache in the login's namespace. Cancellation does not stop a request."""
 
     def __init__(

@@ -9,16 +9,14 @@ from collections.abc import Callable, Coroutine
 from concurrent.futures import Future
 from contextlib import suppress
 from functools import partial
-from typing import Any, TypeVar
+from typing import Any
 
 from rivven_client.failures import FailureKind, Refused
-
-Result = TypeVar("Result")
 
 _Call = Callable[[], None]
 
 
-def in_thread(function: Callable[[], Result]) -> Future[Result]:
+def in_thread[Result](function: Callable[[], Result]) -> Future[Result]:
     """Run a function on a thread of its own, which does not delay the program's exit, and return its
     future."""
     answer: Future[Result] = Future()
@@ -26,7 +24,7 @@ def in_thread(function: Callable[[], Result]) -> Future[Result]:
     return answer
 
 
-def on_loop(future: Future[Result]) -> asyncio.Future[Result]:
+def on_loop[Result](future: Future[Result]) -> asyncio.Future[Result]:
     """Like `asyncio.wrap_future`, but also under gevent.
 
     There, a thread is a greenlet. Newer versions of Python take it for the loop's own thread, and do not wake
@@ -42,7 +40,7 @@ def on_loop(future: Future[Result]) -> asyncio.Future[Result]:
     return wrapped
 
 
-def _run_into_future(answer: Future[Result], function: Callable[[], Result]) -> None:
+def _run_into_future[Result](answer: Future[Result], function: Callable[[], Result]) -> None:
     try:
         answer.set_result(function())
     except BaseException as error:  # noqa: BLE001 - it is raised where the result is asked for
@@ -58,7 +56,7 @@ class ClientWorker:
         self._thread = threading.Thread(target=self._serve, name=name, daemon=True)
         self._thread.start()
 
-    def run(self, function: Callable[[], Result]) -> asyncio.Future[Result]:
+    def run[Result](self, function: Callable[[], Result]) -> asyncio.Future[Result]:
         """Queues `function` on the worker, and returns its future. Cancellation does not stop it."""
         loop = asyncio.get_running_loop()
         answer: asyncio.Future[Result] = loop.create_future()
@@ -74,7 +72,7 @@ class ClientWorker:
         self._calls.put(call)
         return answer
 
-    def call(self, function: Callable[[], Result]) -> Result:
+    def call[Result](self, function: Callable[[], Result]) -> Result:
         """Runs `function` on the worker and blocks for its result. Not for the event loop's thread."""
         answer: Future[Result] = Future()
         with self._stopping:

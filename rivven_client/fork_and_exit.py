@@ -20,13 +20,11 @@ import sys
 import threading
 from collections.abc import Callable
 from functools import cache
-from typing import Any, NoReturn, Protocol, TypeVar, cast
+from typing import Any, NoReturn, Protocol, cast
 from weakref import WeakSet
 
 from rivven_client.failures import FailureKind, Refused
 from rivven_shared.per_process import PerProcess
-
-Client = TypeVar("Client")
 
 
 class Owner(Protocol):
@@ -98,7 +96,7 @@ def will_fork_without_hooks() -> bool:
     return worker_id is not None and worker_id() == 0
 
 
-def create_client(kind: Callable[[dict[str, Any]], Client], configuration: dict[str, Any]) -> Client:
+def create_client[Client](kind: Callable[[dict[str, Any]], Client], configuration: dict[str, Any]) -> Client:
     """Creates a librdkafka client that a forked child will never free."""
     notice_fork()
     client = _subclass_for(kind, os.getpid())(configuration)

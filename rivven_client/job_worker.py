@@ -8,7 +8,7 @@ import inspect
 import signal
 from collections.abc import Awaitable, Callable
 from functools import partial
-from typing import Any, Generic, TypeVar, Unpack, overload
+from typing import Any, Unpack, overload
 
 from rivven_client.client_thread import in_thread
 from rivven_client.failures import WrongArgument
@@ -17,10 +17,8 @@ from rivven_client.jobs import Job, WorkerOptions
 from rivven_client.jobs.share_consumer import POLL_S, Report
 from rivven_client.jobs.slots import CLOSE_S, JobSlots
 
-Value = TypeVar("Value")
 
-
-class Worker(Generic[Value]):
+class Worker[Value]:
     """Awaits `handler` for each job of a share group, in up to `concurrency` tasks.
 
     Returning accepts the job, an exception releases it after a pause, and `Reject` rejects it.

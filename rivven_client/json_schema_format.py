@@ -5,7 +5,7 @@ from __future__ import annotations
 import json
 from collections.abc import Callable, Mapping
 from importlib import import_module
-from typing import TYPE_CHECKING, Any, TypeVar, Unpack, overload
+from typing import TYPE_CHECKING, Any, Unpack, overload
 
 from rivven_client.failures import WrongArgument
 from rivven_client.formats import JSON
@@ -23,8 +23,6 @@ from rivven_client.formats.schemas import (
 if TYPE_CHECKING:
     from pydantic import BaseModel
 
-Value = TypeVar("Value")
-Model = TypeVar("Model", bound="BaseModel")
 
 _NESTING_MAX = 1000
 """The validator recurses without a limit, and crashes the process at depths that Python's parser accepts."""
@@ -36,7 +34,7 @@ Nothing is ever fetched from it.
 """
 
 
-class JsonSchema(RegistryFormat[Value]):
+class JsonSchema[Value](RegistryFormat[Value]):
     """The value format for JSON that is validated by a JSON Schema from the schema registry.
 
     With a class of pydantic's, values are its instances. Otherwise they are what `json` takes and gives, and
@@ -49,7 +47,9 @@ class JsonSchema(RegistryFormat[Value]):
     TYPE = "JSON"
 
     @overload
-    def __init__(self: JsonSchema[Model], schema: type[Model], **options: Unpack[SchemaOptions]) -> None: ...
+    def __init__[Model: BaseModel](
+        self: JsonSchema[Model], schema: type[Model], **options: Unpack[SchemaOptions]
+    ) -> None: ...
 
     @overload
     def __init__(

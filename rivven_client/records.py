@@ -5,7 +5,7 @@ from __future__ import annotations
 
 from datetime import UTC, datetime
 from operator import methodcaller
-from typing import TYPE_CHECKING, Any, Generic, TypeVar
+from typing import TYPE_CHECKING, Any
 
 from msgspec import Struct
 
@@ -14,7 +14,6 @@ if TYPE_CHECKING:
 else:  # `inspect.signature` evaluates the annotations of a struct.
     Message = Any
 
-Value = TypeVar("Value", covariant=True)
 Headers = list[tuple[str, bytes | None]]
 
 UNREADABLE: Headers = [("", None)]
@@ -91,7 +90,7 @@ class Sent(_RecordMetadata, gc=False):
     """An acknowledged record: its topic, partition, offset and time."""
 
 
-class Record(_RecordMetadata, Generic[Value], gc=False):
+class Record[Value](_RecordMetadata, gc=False):
     """A record that was read."""
 
     # Bytes cannot be part of a cycle, and the garbage collector's visits slow a consumer of batches down.
@@ -112,7 +111,7 @@ class Record(_RecordMetadata, Generic[Value], gc=False):
         return [(name, value.encode() if isinstance(value, str) else value) for name, value in headers]
 
 
-class LoadedRecord(Record[Value], gc=True):
+class LoadedRecord[Value](Record[Value], gc=True):
     """A consumed record whose value was deserialized by a format.
 
     Such a value may hold a reference back to its record.

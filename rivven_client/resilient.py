@@ -14,7 +14,7 @@ from contextlib import AbstractContextManager, contextmanager, nullcontext
 from dataclasses import dataclass
 from datetime import timedelta
 from types import TracebackType
-from typing import Any, Generic, Self, TypeVar, Unpack, cast, overload
+from typing import Any, Self, Unpack, cast, overload
 
 from rivven_client.admin_client import Admin
 from rivven_client.administration import Admin as BlockingAdmin
@@ -24,15 +24,12 @@ from rivven_client.consumer import AsyncHook, Consumer
 from rivven_client.consumer.options import ConsumerOptions, ReadingOptions
 from rivven_client.credentials import Login
 from rivven_client.failures import ClientFailed, OutcomeUnknown
-from rivven_client.formats import BYTES, Format, Sendable
+from rivven_client.formats import BYTES, Format
 from rivven_client.producer import Producer
 from rivven_client.producer.core import Headers, ProducerOptions, SendingOptions
 from rivven_client.records import Record, Sent
 from rivven_client.resilience import Resilience
 from rivven_client.tracing import ClientTracing
-
-Result = TypeVar("Result")
-Value = TypeVar("Value")
 
 ATTEMPT_S = 10.0
 """The timeout of one attempt of a read-only call."""
@@ -79,12 +76,12 @@ class ResilientAdmin(BlockingAdmin):
         self._resilience = resilience
         self._deadline_s = deadline_s
 
-    def read(self, call: Callable[[], Result]) -> Result:
+    def read[Result](self, call: Callable[[], Result]) -> Result:
         """Runs a read-only call, with retries within the retry budget and the deadline."""
         with request_deadline(self._deadline_s):
             return self._resilience.call_with_retries(call, self._deadline_s)
 
-    def change(self, call: Callable[[], Result]) -> Result:
+    def change[Result](self, call: Callable[[], Result]) -> Result:
         """Runs a write once, through the circuit breaker and within the deadline."""
         with request_deadline(self._deadline_s), self._resilience.attempt():
             return call()
@@ -151,7 +148,7 @@ class Core:
         return Stats(repeats=self._resilience.repeats, circuit=self._resilience.state, **self._counts)
 
 
-class ResilientClient(Generic[Sendable]):
+class ResilientClient[Sendable = Any]:
     """An asyncio client for producing, consuming and administration, with deadlines, safe retries and a
     circuit breaker.
 
@@ -212,7 +209,7 @@ class ResilientClient(Generic[Sendable]):
     ) -> Consumer[bytes]: ...
 
     @overload
-    def consumer(
+    def consumer[Value](
         self,
         *topics: str,
         values: Format[Value],

@@ -5,7 +5,7 @@ from __future__ import annotations
 import re
 from importlib.util import find_spec
 from pathlib import Path
-from typing import Annotated, Any, Literal, TypeVar
+from typing import Annotated, Any, Literal
 
 import msgspec
 from msgspec import Meta, Struct
@@ -17,8 +17,6 @@ from rivven.core.plugin_lookup import how_to_install
 from rivven_connect.masking import Masking, token_keys
 from rivven_connect.postgres.settings import PostgresSettings
 from rivven_keys.secret_reference import SecretReference
-
-Section = TypeVar("Section")
 
 _NAME = re.compile(r"[A-Za-z0-9_-]{1,50}")
 
@@ -82,7 +80,7 @@ def load_connect(path: Path) -> ConnectConfig:
     return msgspec.structs.replace(config, transforms=msgspec.structs.replace(trust, **beside))
 
 
-def section(written: object, kind: type[Section], file: str = "", key: str = "") -> Section:
+def section[Section](written: object, kind: type[Section], file: str = "", key: str = "") -> Section:
     """Converts a raw config section to `kind`. Raises ConfigError with the path of the invalid key."""
     try:
         return msgspec.convert(written, kind, strict=False, dec_hook=_reference)

@@ -15,7 +15,7 @@ from collections.abc import Callable, Mapping
 from contextlib import suppress
 from functools import partial
 from hashlib import sha256
-from typing import Any, Final, NamedTuple, TypeVar
+from typing import Any, Final, NamedTuple
 
 from rivven_keys.keyring import NONCE_BYTES, TAG_BYTES, is_key_name
 from rivven_keys.pkcs11_session import TOKENS, NothingVisible
@@ -43,8 +43,6 @@ with importing("pkcs11"):
 _ID: Final = re.compile(r"(?P<label>[A-Za-z0-9._-]{1,128}):v(?P<number>[1-9][0-9]{0,8})-[0-9a-f]{8}")
 _ROTATED: Final = re.compile(rb"rivven-v(?P<number>[1-9][0-9]{0,8})-(?P<ms>[0-9]{1,15})-[0-9a-f]{8}")
 _PROTECTED: Final = {Attribute.PRIVATE: True, Attribute.SENSITIVE: True, Attribute.EXTRACTABLE: False}
-
-T = TypeVar("T")
 
 
 class _TokenKey(NamedTuple):
@@ -200,7 +198,7 @@ class Pkcs11Provider:
     def close(self) -> None:
         TOKENS.close(self._config)
 
-    def _with_versions(self, key: str, work: Callable[[list[_TokenKey]], T]) -> T:
+    def _with_versions[T](self, key: str, work: Callable[[list[_TokenKey]], T]) -> T:
         """Run `work` with the versions of a key, oldest first. There is at least one."""
         label = key or self._config.key
         if not is_key_name(label):

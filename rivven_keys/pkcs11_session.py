@@ -13,7 +13,7 @@ from collections.abc import Callable
 from concurrent.futures import Future
 from contextlib import suppress
 from pathlib import Path
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 from rivven_keys.logins import LOGINS, token_login
 from rivven_keys.provider import KeyGone, KeyRefused, ProviderUnavailable
@@ -46,8 +46,6 @@ _REFUSALS: Final = (
     exceptions.TokenWriteProtected,
     exceptions.UserPinNotInitialized,
 )
-
-T = TypeVar("T")
 
 
 class NothingVisible(KeyGone):
@@ -83,7 +81,7 @@ class _TokenSessions:
     def _sessions(self) -> dict[tuple[Path, str], Any]:
         return self._sessions_by_process.get()
 
-    def call(self, config: Pkcs11Settings, work: Callable[[Any], T]) -> T:
+    def call[T](self, config: Pkcs11Settings, work: Callable[[Any], T]) -> T:
         """Run `work` with a session that is logged in. It may be run twice. Raises KeyProviderError."""
         try:
             return self._run_with_timeout(config, lambda: self._with_session(config, work))
@@ -104,7 +102,7 @@ class _TokenSessions:
         with suppress(ProviderUnavailable):
             self._run_with_timeout(config, lambda: self._drop_session(config))
 
-    def _run_with_timeout(self, config: Pkcs11Settings, work: Callable[[], T]) -> T:
+    def _run_with_timeout[T](self, config: Pkcs11Settings, work: Callable[[], T]) -> T:
         """Runs `work` with a timeout, on a thread that may be abandoned: module calls cannot be stopped."""
         lock = self._lock.get()
         result: Future[T] = Future()
@@ -126,7 +124,7 @@ class _TokenSessions:
                 return result.result(config.timeout_secs)
         raise ProviderUnavailable(f"the token {config.token}: no answer in time")
 
-    def _with_session(self, config: Pkcs11Settings, work: Callable[[Any], T]) -> T:
+    def _with_session[T](self, config: Pkcs11Settings, work: Callable[[Any], T]) -> T:
         token_key = (config.module, config.token)
         if token_key in self._sessions:
             try:

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import threading
 from collections.abc import Callable
-from typing import Final, TypeVar
+from typing import Final
 
 from rivven_keys.provider import KeyGone
 from rivven_shared.clock import Clock
@@ -25,8 +25,6 @@ PAUSE_SECONDS_MIN, PAUSE_SECONDS_MAX = 0.1, 1.0
 
 REMEMBERED_MAX: Final = 10_000
 """Most changed keys, and most seen keys, that are remembered. A keyring holds as many."""
-
-T = TypeVar("T")
 
 
 class Settling:
@@ -78,7 +76,7 @@ class Settling:
             return False
         return name in self._shown or self._clock.monotonic() - self._began >= SETTLE_SECONDS
 
-    def with_retries(self, call: Callable[[], T], done: Callable[[T], bool] = lambda _result: True) -> T:
+    def with_retries[T](self, call: Callable[[], T], done: Callable[[T], bool] = lambda _result: True) -> T:
         """Repeat a call while it raises KeyGone or is not `done`, for at most `patience_s`."""
         waited, pause = 0.0, PAUSE_SECONDS_MIN
         while True:

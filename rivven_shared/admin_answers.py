@@ -9,9 +9,7 @@ A field is `NotRequired` if the document lets a route leave it out, or if the la
 
 from __future__ import annotations
 
-from typing import Any, Generic, Literal, NotRequired, TypedDict, TypeVar
-
-Item = TypeVar("Item")
+from typing import Any, Literal, NotRequired, TypedDict
 
 
 class AccessToken(TypedDict):
@@ -823,7 +821,7 @@ class ListenerInfo(TypedDict):
     connections: int
 
 
-class Listing(TypedDict, Generic[Item]):
+class Listing[Item](TypedDict):
     items: list[Item]
     next: NotRequired[str | None]
     etags: NotRequired[dict[str, str]]

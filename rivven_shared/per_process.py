@@ -10,12 +10,9 @@ from __future__ import annotations
 import os
 import threading
 from collections.abc import Callable
-from typing import Generic, TypeVar
-
-Value = TypeVar("Value")
 
 
-class PerProcess(Generic[Value]):
+class PerProcess[Value]:
     """A value that each process makes on first use.
 
     Threads that come at once may each call `make`, and all get the same value. The parent's value stays

@@ -11,7 +11,7 @@ from functools import partial
 from pathlib import Path
 from queue import Empty, SimpleQueue
 from threading import Thread
-from typing import NamedTuple, TypeVar
+from typing import NamedTuple
 
 from benches.harness.deployments import Deployment
 from benches.harness.sides import kafka_classpath
@@ -43,7 +43,6 @@ class RoundTrips(NamedTuple):
     p99: float
 
 
-Summary = TypeVar("Summary", Produced, Consumed, RoundTrips)
 _SUMMARIES = {
     Produced: r"sent, ([\d.]+) records/sec.* (\d+) ms 50th.* (\d+) ms 99th",
     Consumed: r"(?m)^(?:[^,\n]+, ){4}(\d+), (?:[^,\n]+, ){2}(-?\d+),",
@@ -51,7 +50,7 @@ _SUMMARIES = {
 }
 
 
-def parse(kind: type[Summary], output: str) -> Summary:
+def parse[Summary: (Produced, Consumed, RoundTrips)](kind: type[Summary], output: str) -> Summary:
     """The last summary, which leaves out a producer's ramp. A tool prints a failed send, and goes on."""
     found = re.findall(_SUMMARIES[kind], output)
     if not found or not output.startswith("ok") or "Exception" in output:
@@ -141,13 +140,17 @@ class KafkaTools:
         )
         Thread(target=_collect, args=(self._java, self._outputs), daemon=True).start()
 
-    def _run(self, kind: type[Summary], words: Sequence[object]) -> Callable[[], Summary]:
+    def _run[Summary: (Produced, Consumed, RoundTrips)](
+        self, kind: type[Summary], words: Sequence[object]
+    ) -> Callable[[], Summary]:
         number = next(self._ids)
         output = self._outputs[number] = SimpleQueue()
         print(number, *words, sep="\t", file=self._java.stdin, flush=True)
         return partial(self._wait, kind, output)
 
-    def _wait(self, kind: type[Summary], output: SimpleQueue[str]) -> Summary:
+    def _wait[Summary: (Produced, Consumed, RoundTrips)](
+        self, kind: type[Summary], output: SimpleQueue[str]
+    ) -> Summary:
         try:
             return parse(kind, output.get(timeout=self._patience))
         except Empty:

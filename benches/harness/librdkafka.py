@@ -10,12 +10,8 @@ import threading
 import time
 from collections.abc import Callable, Mapping
 from concurrent.futures import ThreadPoolExecutor
-from typing import ParamSpec, TypeVar
 
 from rivven_cli.bench.librdkafka_batches import BatchProducer, library, read
-
-P = ParamSpec("P")
-R = TypeVar("R")
 
 CLIENT_NICENESS = 10
 BATCH_RECORDS = 1000  # records handed over in one call
@@ -31,7 +27,7 @@ _lib = library(
 )
 
 
-def yielding(measure: Callable[P, R]) -> Callable[P, R]:
+def yielding[**P, R](measure: Callable[P, R]) -> Callable[P, R]:
     """Run on a thread of low priority, which the C library's own threads inherit.
 
     A client at full speed and its broker share two cores here. Without this the broker's latency is the

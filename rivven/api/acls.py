@@ -8,7 +8,6 @@ from __future__ import annotations
 
 import logging
 from enum import IntEnum
-from typing import TypeVar
 
 from rivven.api.permissions import Require, denial_text
 from rivven.api.request_context import RequestContext
@@ -32,8 +31,6 @@ _Matched = m.DeleteAclsResponse.DeleteAclsMatchingAcl
 
 RULES_AT_ONCE = 500
 """The most ACLs that one metadata command adds or removes, because a command blocks the event loop."""
-
-_Code = TypeVar("_Code", bound=IntEnum)
 
 
 def _describe_failed(
@@ -223,7 +220,7 @@ def _operation(code: int) -> Operation:
     return _enum_or_unknown(Operation, code) if code < Operation.UNMASK else Operation.UNKNOWN
 
 
-def _enum_or_unknown(kind: type[_Code], code: int) -> _Code:
+def _enum_or_unknown[Code: IntEnum](kind: type[Code], code: int) -> Code:
     try:
         return kind(code)
     except ValueError:

@@ -10,7 +10,7 @@ leader. Clients keep asking the node that they are connected to, so it disconnec
 from __future__ import annotations
 
 from collections.abc import Callable, Collection
-from typing import TYPE_CHECKING, NamedTuple, TypeVar
+from typing import TYPE_CHECKING, NamedTuple
 
 from rivven.api.connection_session import ListenerFacts
 from rivven.api.request_context import RequestContext
@@ -49,11 +49,6 @@ _Redirected = (
     | m.ShareFetchResponse.Partition
     | m.ShareAcknowledgeResponse.Partition
 )
-_Entry = TypeVar(
-    "_Entry",
-    m.MetadataResponse.MetadataResponsePartition,
-    m.DescribeTopicPartitionsResponse.DescribeTopicPartitionsResponsePartition,
-)
 
 
 class Endpoint(NamedTuple):
@@ -77,7 +72,12 @@ class Brokers(NamedTuple):
     cut_off: frozenset[int] = frozenset()
     """The nodes on this machine, while this node is cut off from the cluster."""
 
-    def describe(self, entry: _Entry, topic: Topic, replicas: Replicas) -> _Entry:
+    def describe[
+        Entry: (
+            m.MetadataResponse.MetadataResponsePartition,
+            m.DescribeTopicPartitionsResponse.DescribeTopicPartitionsResponsePartition,
+        )
+    ](self, entry: Entry, topic: Topic, replicas: Replicas) -> Entry:
         """Fill in and return a partition's entry of Metadata or DescribeTopicPartitions."""
         entry.leader_id = NO_LEADER
         if topic.rows:

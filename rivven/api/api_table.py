@@ -8,7 +8,7 @@ from __future__ import annotations
 import dataclasses
 from collections.abc import Awaitable, Callable, Iterable
 from dataclasses import dataclass
-from typing import Any, TypeVar
+from typing import Any
 
 from rivven.api.audit_events import AuditSpec
 from rivven.api.fast_paths import Backoff, Header, PreparedFetch, PreparedProduce
@@ -32,8 +32,6 @@ from rivven.protocol.entity_names import EntityField, entities_of, entity_field,
 from rivven.protocol.messages import RESPONSES, ProduceResponse
 from rivven.protocol.schema import ByType, Request, Response, Struct
 from rivven.types import ResourceType
-
-R = TypeVar("R", bound=Request)
 
 Answer = Response | EncodedBody
 Handler = Callable[[RequestContext, Any], Awaitable[Any]]
@@ -131,7 +129,7 @@ class Row:
     and `Split` rules).
     """
 
-    def __init__(
+    def __init__[R: Request](
         self,
         request: type[R],
         reach: Reach,

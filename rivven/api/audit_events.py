@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Callable, Generator, Sequence
 from dataclasses import dataclass, field
 from enum import IntEnum
-from typing import Generic, NamedTuple, Protocol, TypeVar
+from typing import NamedTuple, Protocol
 from uuid import UUID
 
 from rivven.api.request_context import RequestContext
@@ -41,9 +41,6 @@ The rest are only counted. Kafka's tools batch changes by the hundred.
 """
 
 
-_Request_contra = TypeVar("_Request_contra", bound=m.Request, contravariant=True)
-_Response = TypeVar("_Response", bound=m.Response)
-_Item = TypeVar("_Item")
 _AlterConfigs = m.AlterConfigsRequest | m.IncrementalAlterConfigsRequest
 
 
@@ -67,16 +64,16 @@ class ChangeOutcome(NamedTuple):
 
 
 @dataclass(frozen=True)
-class AuditSpec(Generic[_Request_contra, _Response]):
+class AuditSpec[Request_contra: m.Request, Response: m.Response]:
     """How one Kafka API is audited. `outcomes` takes the request, the response and the API version."""
 
     event_type: str
     action: str
-    changes: Callable[[_Request_contra, int], Sequence[Change]]
-    outcomes: Callable[[_Request_contra, _Response, int], Sequence[ChangeOutcome]] = field(repr=False)
+    changes: Callable[[Request_contra, int], Sequence[Change]]
+    outcomes: Callable[[Request_contra, Response, int], Sequence[ChangeOutcome]] = field(repr=False)
 
     def intents(
-        self, context: RequestContext, request: _Request_contra
+        self, context: RequestContext, request: Request_contra
     ) -> Generator[None, None, list[AuditEvent]]:
         """Returns the audit events that announce a request's changes before they are made.
 
@@ -98,7 +95,7 @@ class AuditSpec(Generic[_Request_contra, _Response]):
         return [*events, *self._overflow_events(context, count, INTENT)]
 
     def results(
-        self, context: RequestContext, request: _Request_contra, response: _Response
+        self, context: RequestContext, request: Request_contra, response: Response
     ) -> Generator[None, None, list[AuditEvent]]:
         """Returns the audit events that record the outcome of a request's changes, after its handler has run.
 
@@ -119,7 +116,7 @@ class AuditSpec(Generic[_Request_contra, _Response]):
             yield
         return [*events, *self._overflow_events(context, count, "unknown")]
 
-    def abandoned(self, context: RequestContext, request: _Request_contra) -> list[AuditEvent]:
+    def abandoned(self, context: RequestContext, request: Request_contra) -> list[AuditEvent]:
         """Returns the audit events for a cancelled request, whose result is unknown."""
         (part,) = next(split_together(request, size=CHANGES_MAX))
         changes = self.changes(part, context.api_version)[:CHANGES_MAX]
@@ -212,7 +209,7 @@ def _topic_resource(name: str | None, topic_id: UUID | None = None) -> str:
     return f"topic:{name}" if name is not None else f"topic-id:{topic_id}"
 
 
-def _abbreviated_list(items: Sequence[_Item], text: Callable[[_Item], str]) -> list[str]:
+def _abbreviated_list[Item](items: Sequence[Item], text: Callable[[Item], str]) -> list[str]:
     """Format items for an audit event's list. If there are too many, the last entry counts the rest."""
     if len(items) <= LIST_ITEMS_MAX:
         return [text(item) for item in items]

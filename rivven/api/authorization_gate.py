@@ -24,7 +24,7 @@ from __future__ import annotations
 import logging
 from abc import ABC, abstractmethod
 from collections.abc import Awaitable, Callable, Generator, Iterable
-from typing import Any, ClassVar, Generic, TypeVar
+from typing import Any, ClassVar
 
 from rivven.api.permissions import Each, Filter, Open, Permission, Rule, Split
 from rivven.audit.change_recording import RecordedRequest
@@ -39,8 +39,6 @@ from rivven.rights.authorizer_chain import AuthorizerChain, Barrier
 from rivven.rights.request_access import Access
 from rivven.types import Operation, ResourceType
 
-_Answer = TypeVar("_Answer")
-
 _TOPIC, _CREATE = ResourceType.TOPIC, Operation.CREATE
 
 
@@ -48,7 +46,7 @@ class NotAuthenticated(ProtocolError):
     """A request that needs an identity came before there was one, or after its session ended."""
 
 
-class GatedRequest(ABC, Generic[_Answer]):
+class GatedRequest[Answer](ABC):
     """What the gate needs to know of a request. Its `str` names the API or route in log lines."""
 
     __slots__ = ("access", "rules")
@@ -81,20 +79,20 @@ class GatedRequest(ABC, Generic[_Answer]):
         return False
 
     @abstractmethod
-    def handle(self) -> Awaitable[_Answer]:
+    def handle(self) -> Awaitable[Answer]:
         """Run the handler and return its answer."""
 
     @abstractmethod
-    async def failure(self, error: Exception | None) -> _Answer:
+    async def failure(self, error: Exception | None) -> Answer:
         """The answer for a failed handler. Only a RivvenError may be shown to the caller."""
 
-    async def audit_failure_response(self, error: RivvenError) -> _Answer:
+    async def audit_failure_response(self, error: RivvenError) -> Answer:
         """Returns the response for a change that was not made, because the audit trail could not record it
         beforehand.
         """
         return await self.failure(error)
 
-    def discloses(self, answer: _Answer) -> bool:
+    def discloses(self, answer: Answer) -> bool:
         """Whether the response could hold information that the caller needs a permission to see."""
         return True
 
@@ -105,7 +103,7 @@ class GatedRequest(ABC, Generic[_Answer]):
         """
 
     @abstractmethod
-    async def results(self, answer: _Answer) -> list[AuditEvent]:
+    async def results(self, answer: Answer) -> list[AuditEvent]:
         """The audit events that record the outcome of a change after the handler has run."""
 
     @abstractmethod
@@ -147,7 +145,7 @@ class Gate:
         """Returns what a caller may do, for a health check. None of its decisions is audited."""
         return Access(subject, self._chain).unaudited()
 
-    def authorize(self, request: GatedRequest[_Answer]) -> Generator[None]:
+    def authorize[Answer](self, request: GatedRequest[Answer]) -> Generator[None]:
         """Apply the request's `Permission` and `Split` rules in order, and pass what is denied to
         `request.deny`.
 
@@ -179,7 +177,7 @@ class Gate:
                 if denied:
                     request.deny(rule, denied, allowed)
 
-    def perform(self, request: GatedRequest[_Answer]) -> Awaitable[_Answer]:
+    def perform[Answer](self, request: GatedRequest[Answer]) -> Awaitable[Answer]:
         """Run an authorised request's handler.
 
         A change is made only after its audit intent has been stored.
@@ -189,7 +187,7 @@ class Gate:
         return self._handle_with_audit(self.trail, request)
 
     @staticmethod
-    async def _handle_with_audit(trail: AuditTrail, request: GatedRequest[_Answer]) -> _Answer:
+    async def _handle_with_audit[Answer](trail: AuditTrail, request: GatedRequest[Answer]) -> Answer:
         if not (intents := await request.intents()):
             return await _handle(request)
         recorded = RecordedRequest(trail)
@@ -217,7 +215,7 @@ class Gate:
         return answer
 
 
-async def _handle(request: GatedRequest[_Answer]) -> _Answer:
+async def _handle[Answer](request: GatedRequest[Answer]) -> Answer:
     """Run the handler, and turn its errors into answers."""
     try:
         answer = await request.handle()

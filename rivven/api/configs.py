@@ -9,7 +9,6 @@ import logging
 from collections import Counter
 from collections.abc import Callable, Collection, Mapping, Sequence
 from enum import IntEnum
-from typing import TypeVar
 
 from msgspec import structs
 
@@ -90,7 +89,6 @@ _Listed = m.ListConfigResourcesResponse.ConfigResource
 _Increment = m.IncrementalAlterConfigsRequest.AlterableConfig
 _AlterRequest = m.AlterConfigsRequest | m.IncrementalAlterConfigsRequest
 _Resource = m.AlterConfigsRequest.AlterConfigsResource | m.IncrementalAlterConfigsRequest.AlterConfigsResource
-_Result = TypeVar("_Result", _Altered, _Incremented)
 
 
 class ConfigResource(IntEnum):
@@ -134,7 +132,9 @@ def incremental_alter_configs_failed(
     return m.IncrementalAlterConfigsResponse(responses=_fail_all_resources(_Incremented, request, code))
 
 
-def _fail_all_resources(entry: type[_Result], request: _AlterRequest, code: ErrorCode) -> list[_Result]:
+def _fail_all_resources[Result: (_Altered, _Incremented)](
+    entry: type[Result], request: _AlterRequest, code: ErrorCode
+) -> list[Result]:
     return [
         entry(
             error_code=code,
@@ -389,9 +389,9 @@ class ConfigHandlers:
         """Change single settings of each resource (KIP-339)."""
         return m.IncrementalAlterConfigsResponse(responses=await self._alter(context, request, _Incremented))
 
-    async def _alter(
-        self, context: RequestContext, request: _AlterRequest, result: type[_Result]
-    ) -> list[_Result]:
+    async def _alter[Result: (_Altered, _Incremented)](
+        self, context: RequestContext, request: _AlterRequest, result: type[Result]
+    ) -> list[Result]:
         context.access.used = True
         entries, turn = [], current_time_slice()
         replace = isinstance(request, m.AlterConfigsRequest)

@@ -29,7 +29,7 @@ import time
 from collections.abc import Awaitable, Callable, Generator, Hashable, Iterable
 from functools import partial
 from operator import attrgetter
-from typing import Any, TypeVar
+from typing import Any
 
 from rivven.api.api_table import Answer, Respond, Row, Table
 from rivven.api.authorization_gate import Gate, GatedRequest, NotAuthenticated
@@ -109,8 +109,6 @@ The lease must be released once the response is sent.
 """
 
 RawToken = Callable[[Session, bytes], Awaitable[Buffers]]
-
-_Outcome = TypeVar("_Outcome")
 
 
 class LongRequest(Exception):
@@ -715,8 +713,8 @@ class Dispatch:
                     yield
 
 
-def respond_or_fail(
-    respond: Callable[[_Outcome], None], failed: Callable[[], None], outcome: _Outcome
+def respond_or_fail[Outcome](
+    respond: Callable[[Outcome], None], failed: Callable[[], None], outcome: Outcome
 ) -> None:
     """Call `respond` with a Produce's outcome. If it raises, call `failed` to close the connection."""
     try:

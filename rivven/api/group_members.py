@@ -22,7 +22,6 @@ from rivven.groups.commands import (
 )
 from rivven.groups.service import GroupCoordinator
 from rivven.groups.subscription import interned
-from rivven.machine.command import Reply
 from rivven.shards.service import CoordinatorUnavailable
 from rivven.types import Operation, ResourceType
 
@@ -51,7 +50,7 @@ class MemberRequests:
         self._coordinator = coordinator
         self._matches: dict[tuple[object, str], frozenset[str]] = {}
 
-    async def ask(self, context: RequestContext, command: GroupCommand[Reply]) -> Reply:
+    async def ask[Reply](self, context: RequestContext, command: GroupCommand[Reply]) -> Reply:
         """Passes a JoinGroup, SyncGroup, Heartbeat or ConsumerHeartbeat to the group's coordinator, and
         returns its reply.
 

@@ -7,7 +7,6 @@ from __future__ import annotations
 
 from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
 from functools import partial
-from typing import TypeVar
 from uuid import UUID
 
 from rivven.api.group_members import charged_principal
@@ -34,9 +33,6 @@ _GroupFetchedTopic = m.OffsetFetchResponse.OffsetFetchResponseTopics
 _GroupAnswer = m.OffsetFetchResponse.OffsetFetchResponseGroup
 _Deleted = m.OffsetDeleteResponse.OffsetDeleteResponsePartition
 _DeletedTopic = m.OffsetDeleteResponse.OffsetDeleteResponseTopic
-_CommitEntry = TypeVar("_CommitEntry", _Committed, m.TxnOffsetCommitResponse.TxnOffsetCommitResponsePartition)
-_FetchEntry = TypeVar("_FetchEntry", _Fetched, _GroupFetched)
-_Topic = TypeVar("_Topic")
 
 NO_OFFSET = CommittedOffset(offset=-1, leader_epoch=-1, metadata="", commit_ms=-1)
 """What OffsetFetch reports for a partition without a committed offset, which is not an error."""
@@ -154,18 +150,21 @@ class GroupOffsetHandlers:
                     await turn.next()
         return m.OffsetCommitResponse(topics=topics)
 
-    async def commit_each(
+    async def commit_each[
+        CommitEntry: (_Committed, m.TxnOffsetCommitResponse.TxnOffsetCommitResponsePartition),
+        Topic,
+    ](
         self,
         context: RequestContext,
         request: m.OffsetCommitRequest | m.TxnOffsetCommitRequest,
         commit: Callable[[list[OffsetToCommit]], Awaitable[tuple[ErrorCode, ...]]],
-        entry_type: type[_CommitEntry],
-        topic_type: Callable[..., _Topic],
-    ) -> list[_Topic]:
+        entry_type: type[CommitEntry],
+        topic_type: Callable[..., Topic],
+    ) -> list[Topic]:
         """Commit the offsets of an OffsetCommit or TxnOffsetCommit, and return the topics of its response.
         An unknown partition does not fail the others."""
         topics, turn = [], current_time_slice()
-        entries: list[_CommitEntry] = []
+        entries: list[CommitEntry] = []
         offsets: list[OffsetToCommit] = []
         for topic in request.topics:
             count = self._partition_count(topic.name)
@@ -277,14 +276,14 @@ class GroupOffsetHandlers:
         except RivvenError as error:
             return {}, error.code
 
-    async def _fetch(
+    async def _fetch[FetchEntry: (_Fetched, _GroupFetched), Topic](
         self,
         context: RequestContext,
         table: OffsetTable,
         topics: Sequence[_Asked | _GroupAsked] | None,
-        entry_type: type[_FetchEntry],
-        topic_type: Callable[..., _Topic],
-    ) -> list[_Topic]:
+        entry_type: type[FetchEntry],
+        topic_type: Callable[..., Topic],
+    ) -> list[Topic]:
         turn, by_id, answers = current_time_slice(), context.api_version >= IDS_FROM, []
         async for name, topic_id, indexes, code in _requested_topics(context, table, topics):
             known, entries = {} if code else table.get(name, {}), []
@@ -364,9 +363,9 @@ async def _requested_topics(
 # -- shapes -------------------------------------------------------------------------------------------------
 
 
-def _offset_entry(
-    entry_type: type[_FetchEntry], index: int, committed: CommittedOffset, code: ErrorCode = ErrorCode.NONE
-) -> _FetchEntry:
+def _offset_entry[FetchEntry: (_Fetched, _GroupFetched)](
+    entry_type: type[FetchEntry], index: int, committed: CommittedOffset, code: ErrorCode = ErrorCode.NONE
+) -> FetchEntry:
     return entry_type(
         partition_index=index,
         committed_offset=committed.offset,

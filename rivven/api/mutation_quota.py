@@ -13,7 +13,6 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Awaitable, Callable, Sequence
-from typing import TypeVar
 
 from rivven.api.request_context import RequestContext
 from rivven.api.throttling import Throttling
@@ -35,7 +34,6 @@ REFUSED_SINCE: dict[int, int] = {
 }
 """For each API, the first version whose client expects THROTTLING_QUOTA_EXCEEDED."""
 
-_Mutation = TypeVar("_Mutation", CreateTopic, CreatePartitions, DeleteTopic)
 _Reply = Topic | BaseException
 
 
@@ -46,11 +44,11 @@ class MutationQuota:
         self._throttling = throttling
         self._metadata = metadata
 
-    async def submit_all(
+    async def submit_all[Mutation: (CreateTopic, CreatePartitions, DeleteTopic)](
         self,
         context: RequestContext,
-        commands: Sequence[_Mutation],
-        submit: Callable[[Sequence[_Mutation]], Awaitable[Sequence[_Reply]]],
+        commands: Sequence[Mutation],
+        submit: Callable[[Sequence[Mutation]], Awaitable[Sequence[_Reply]]],
     ) -> Sequence[_Reply]:
         """Passes the commands that the quota allows to `submit`. Returns a reply for every command."""
         subject = context.subject

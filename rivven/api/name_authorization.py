@@ -21,7 +21,7 @@ it is looked up. An id cannot be guessed, so a denied id is reported as denied, 
 from __future__ import annotations
 
 from collections.abc import Callable, Generator, Iterable, Iterator, Mapping
-from typing import Final, TypeVar
+from typing import Final
 from uuid import UUID
 
 from rivven.api.permissions import DENIED_CODES, ENTITIES, RESOURCE_TYPES, Each
@@ -38,8 +38,6 @@ from rivven.rights.authorizer import Action, SentAction
 from rivven.rights.cluster_right_shortcuts import Shortcut
 from rivven.rights.request_access import Access
 from rivven.types import CLUSTER_NAME, Operation, ResourceType
-
-T = TypeVar("T")
 
 NAMES_AT_ONCE: Final = 100
 """How many names the authorizers are asked about between two pauses."""
@@ -239,7 +237,7 @@ class Names:
                 raise RivvenError("the client is not authorised for one of the topics", DENIED_CODES[_TOPIC])
             yield
 
-    def visible(
+    def visible[T](
         self,
         operation: Operation,
         kind: ResourceType,
@@ -249,7 +247,7 @@ class Names:
         """Returns the items on which the caller has the permission, in order."""
         return filter_with_pauses(self._access, operation, kind, items, name_of)
 
-    def listed(
+    def listed[T](
         self, shortcut: Shortcut, items: Iterable[T], name_of: Callable[[T], str] = str
     ) -> Generator[None, None, list[T]]:
         """Returns the items of the caller's own namespace that it may see, with the help of a shortcut."""
@@ -291,7 +289,7 @@ class Names:
         return ask(rule.operation, kind, name)
 
 
-def filter_with_pauses(
+def filter_with_pauses[T](
     access: Access, operation: Operation, kind: ResourceType, items: Iterable[T], name_of: Callable[[T], str]
 ) -> Generator[None, None, list[T]]:
     """Like `access.filter`, but yields between chunks. It asks even for no items, as the gate requires."""

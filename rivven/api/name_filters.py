@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import Callable, Iterable
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 from rivven.api.name_authorization import filter_with_pauses
 from rivven.core.time_slices import current_time_slice
@@ -29,8 +29,6 @@ MATCH_STEPS_MAX: Final = 256 * PATTERN_STEPS_MAX
 _UNICODE_CLASS_STEPS: Final = 500
 _PATTERN_MEMORY: Final = 256 << 10
 
-T = TypeVar("T")
-
 
 async def visible_names(
     access: Access, operation: Operation, resource_type: ResourceType, names: Iterable[str]
@@ -44,7 +42,7 @@ async def visible_names(
     )
 
 
-async def matching_names(pattern: str, names: Iterable[T], shown: Callable[[T], str] = str) -> list[T]:
+async def matching_names[T](pattern: str, names: Iterable[T], shown: Callable[[T], str] = str) -> list[T]:
     """Returns the names that a regular expression in RE2's syntax matches in full.
 
     Each name is matched as `shown` presents it to the caller. Raises INVALID_REGULAR_EXPRESSION.

@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from collections.abc import AsyncIterator, Callable, Sequence
 from functools import partial
-from typing import TYPE_CHECKING, TypeVar
+from typing import TYPE_CHECKING
 from uuid import UUID
 
 from rivven.api.permissions import Require
@@ -31,7 +31,6 @@ _Reassigned = m.AlterPartitionReassignmentsResponse.ReassignablePartitionRespons
 _ReassignedTopic = m.AlterPartitionReassignmentsResponse.ReassignableTopicResponse
 _Moving = m.ListPartitionReassignmentsResponse.OngoingPartitionReassignment
 _MovingTopic = m.ListPartitionReassignmentsResponse.OngoingTopicReassignment
-_Item = TypeVar("_Item")
 
 PREFERRED = 0
 UNCLEAN = 1
@@ -204,10 +203,10 @@ class PlacementHandlers:
             if turn.over():
                 await turn.next()
 
-    async def _submit(
+    async def _submit[Item](
         self,
-        command: Callable[[tuple[_Item, ...]], ElectLeaders | Reassign],
-        changes: Sequence[tuple[_Elected | _Reassigned, _Item]],
+        command: Callable[[tuple[Item, ...]], ElectLeaders | Reassign],
+        changes: Sequence[tuple[_Elected | _Reassigned, Item]],
     ) -> None:
         """Submits elections or reassignments to the controller in batches.
 

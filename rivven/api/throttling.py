@@ -18,7 +18,7 @@ import time
 import types
 from collections.abc import Awaitable, Callable, Generator, Iterable, Mapping, Sequence
 from itertools import islice
-from typing import TYPE_CHECKING, Literal, NamedTuple, TypeVar
+from typing import TYPE_CHECKING, Literal, NamedTuple
 
 from rivven.api.fetch_quota import FetchRoom, ThrottledFetch, next_quota_turns
 from rivven.api.request_context import RequestContext
@@ -90,8 +90,6 @@ _Sizes = Callable[[], Mapping[str, int]]
 
 _Taken = dict[tuple[str, ...], float]
 """What one request has taken from token buckets, by their keys."""
-
-_Result = TypeVar("_Result")
 
 
 class RealmLimits(NamedTuple):
@@ -513,7 +511,7 @@ def _truncate_topic_name(name: str) -> str:
 
 
 @types.coroutine
-def measure_loop_time(awaited: Awaitable[_Result], usage: Usage) -> Generator[object, None, _Result]:
+def measure_loop_time[Result](awaited: Awaitable[Result], usage: Usage) -> Generator[object, None, Result]:
     """Awaits `awaited`, and adds the time for which it runs on the event loop to a request's `Usage`."""
     inner, error = awaited.__await__(), None
     while True:
@@ -521,7 +519,7 @@ def measure_loop_time(awaited: Awaitable[_Result], usage: Usage) -> Generator[ob
         try:
             waiting_for = inner.send(None) if error is None else inner.throw(error)
         except StopIteration as done:
-            result: _Result = done.value
+            result: Result = done.value
             return result
         finally:
             error = None

@@ -10,7 +10,7 @@ from collections.abc import Callable, Iterable
 from dataclasses import replace
 from functools import partial
 from itertools import islice
-from typing import TYPE_CHECKING, TypeVar
+from typing import TYPE_CHECKING
 from uuid import UUID
 
 from rivven.api.api_table import Handler, Respond, Starter, Table
@@ -32,8 +32,6 @@ LISTED_MAX = 8
 
 SEARCHED_BYTES = 16384
 
-_Topic = TypeVar("_Topic")
-_Entry = TypeVar("_Entry")
 
 _TRACEPARENT = re.compile(rb"\x16traceparent\x6e00-([0-9a-f]{32})-([0-9a-f]{16})-")
 """The W3C header in an uncompressed record, with the lengths of its name and value as varints. Searching for
@@ -141,9 +139,9 @@ class RequestTracing:
         self._spans.record(name, context.now_ms * 1_000_000, attributes, batches.links)
 
 
-def _partitions(
-    topics: list[_Topic], entries: Callable[[_Topic], list[_Entry]]
-) -> list[tuple[_Topic, _Entry]]:
+def _partitions[Topic, Entry](
+    topics: list[Topic], entries: Callable[[Topic], list[Entry]]
+) -> list[tuple[Topic, Entry]]:
     pairs = ((topic, entry) for topic in topics[:PARTITIONS_MAX] for entry in entries(topic))
     return list(islice(pairs, PARTITIONS_MAX))
 

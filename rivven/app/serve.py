@@ -17,7 +17,6 @@ import sys
 import threading
 from collections.abc import Callable
 from pathlib import Path
-from typing import TypeVar
 
 from rivven.app.broker import Broker
 from rivven.app.config_changes import ConfigChanges, ReloadReporter
@@ -47,8 +46,6 @@ from rivven_shared.symlinks import real_path
 
 _log = logging.getLogger("rivven.app")
 
-_Broker = TypeVar("_Broker", bound=Broker)
-
 
 def run(
     config: Config,
@@ -66,10 +63,10 @@ def run(
     )
 
 
-def run_broker(
+def run_broker[Served: Broker](
     config: Config,
-    make: Callable[[], _Broker],
-    ready: Callable[[_Broker, dict[str, object]], None],
+    make: Callable[[], Served],
+    ready: Callable[[Served, dict[str, object]], None],
     changes: ConfigChanges | None = None,
 ) -> int:
     """Runs a broker that the caller has built, like `run`.
@@ -105,10 +102,10 @@ def print_failure(failure: StartFailed) -> None:
     sys.stderr.write((with_priority(text, "ERROR") if is_journal(sys.stderr) else text) + "\n")
 
 
-async def _serve(
+async def _serve[Served: Broker](
     config: Config,
-    make: Callable[[], _Broker],
-    ready: Callable[[_Broker, dict[str, object]], None],
+    make: Callable[[], Served],
+    ready: Callable[[Served, dict[str, object]], None],
     changes: ConfigChanges | None,
 ) -> int:
     descriptors = raise_descriptor_limit()

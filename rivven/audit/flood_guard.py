@@ -46,7 +46,7 @@ from __future__ import annotations
 from collections.abc import Callable, Hashable, Iterable, Iterator, Mapping
 from dataclasses import dataclass, field, replace
 from enum import Enum
-from typing import Final, NamedTuple, TypeVar
+from typing import Final, NamedTuple
 
 from rivven.audit.decision_counts import (
     COUNTED_SINCE,
@@ -73,8 +73,6 @@ from rivven.audit.events import (
     timestamp,
 )
 from rivven.types import ANONYMOUS, WILDCARD
-
-Key = TypeVar("Key", bound=Hashable)
 
 TOGETHER: Final = "counted together: more events than this trail has room for"
 """The `reason` of an audit line that counts events without their resource names."""
@@ -552,7 +550,7 @@ def refusal_event(change: AuditEvent, number: int) -> AuditEvent:
     return replace(counted, request_id=change.request_id, details=details)
 
 
-def _reduce_equally(held: Mapping[Key, int], amount: int) -> dict[Key, int]:
+def _reduce_equally[Key: Hashable](held: Mapping[Key, int], amount: int) -> dict[Key, int]:
     """Returns the balances in `held` after subtracting `amount` from them in equal parts. What a small
     balance does not need is subtracted from the larger ones.
     """

@@ -4,14 +4,11 @@ from __future__ import annotations
 
 from collections import deque
 from collections.abc import Hashable
-from typing import Generic, TypeVar
 
 from rivven.core.fair_share import Ledger, move_to_back
 
-T = TypeVar("T")
 
-
-class FairQueue(Generic[T]):
+class FairQueue[T]:
     """At most `at_once` jobs of one principal run at a time. With more workers than that, a principal's
     long jobs leave a worker for the others. All principals of a tenant count as one."""
 

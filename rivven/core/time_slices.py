@@ -15,7 +15,7 @@ import time
 from collections import deque
 from collections.abc import AsyncIterator, Generator, Hashable, Iterable
 from contextvars import ContextVar
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 from rivven.core.fair_share import move_to_back
 
@@ -45,12 +45,11 @@ that frees one object for each new one would pile them up for one long collectio
 NEVER: Final = 1 << 30
 """A threshold that a generation of the garbage collector never reaches."""
 
-T = TypeVar("T")
 
 _CURRENT: ContextVar[TimeSlice | None] = ContextVar("rivven_turn", default=None)
 
 
-async def iterate_with_pauses(items: Iterable[T], every: int = 64) -> AsyncIterator[T]:
+async def iterate_with_pauses[T](items: Iterable[T], every: int = 64) -> AsyncIterator[T]:
     """Yield the items and let other tasks run in between. This is for work that belongs to no request."""
     for count, item in enumerate(items, 1):
         yield item
@@ -211,7 +210,7 @@ class TimeSlice:
             self.again()
         self.pieces += 1
 
-    async def slices(self, items: Iterable[T], size: int = 500) -> AsyncIterator[list[T]]:
+    async def slices[T](self, items: Iterable[T], size: int = 500) -> AsyncIterator[list[T]]:
         """Yield the items in chunks, for loops that do little with each."""
         left = iter(items)
         while some := list(itertools.islice(left, size)):
@@ -226,7 +225,7 @@ class TimeSlice:
             for _ in some:
                 pop()
 
-    async def through(self, steps: Generator[None, None, T]) -> T:
+    async def through[T](self, steps: Generator[None, None, T]) -> T:
         """Run a generator to its end. It yields at the points where other work may run."""
         while True:
             try:

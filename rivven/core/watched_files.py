@@ -19,7 +19,7 @@ import weakref
 from collections.abc import Awaitable, Callable, Iterable
 from itertools import islice
 from pathlib import Path
-from typing import NamedTuple, TypeVar
+from typing import NamedTuple
 
 from rivven.core.file_events import EVENTS, EventListener, FileEvents
 from rivven.core.watched_directories import WatchedDirectory, directories_to_watch
@@ -48,7 +48,6 @@ HANGS_S = 5.0
 
 _log = logging.getLogger("rivven.files")
 
-_Result = TypeVar("_Result")
 _Calls = queue.SimpleQueue[Callable[[], None] | None]
 
 
@@ -218,7 +217,7 @@ class WatchedFiles:
                 break
         return signatures
 
-    async def _run_on_thread(self, function: Callable[[], _Result]) -> _Result:
+    async def _run_on_thread[Result](self, function: Callable[[], Result]) -> Result:
         """Run `function` on this watcher's own thread and return its result."""
         if self._thread is None:
             # A daemon thread, so that it cannot block the broker's shutdown if it hangs.
@@ -227,7 +226,7 @@ class WatchedFiles:
             )
             self._thread.start()
             weakref.finalize(self, self._calls.put, None)
-        found: concurrent.futures.Future[_Result] = concurrent.futures.Future()
+        found: concurrent.futures.Future[Result] = concurrent.futures.Future()
         self._calls.put(lambda: _call_into_future(function, found))
         waiting = asyncio.wrap_future(found)
         done, _ = await asyncio.wait({waiting}, timeout=HANGS_S)
@@ -295,7 +294,9 @@ def _run_checker_thread(calls: _Calls) -> None:
         del call
 
 
-def _call_into_future(function: Callable[[], _Result], found: concurrent.futures.Future[_Result]) -> None:
+def _call_into_future[Result](
+    function: Callable[[], Result], found: concurrent.futures.Future[Result]
+) -> None:
     if not found.set_running_or_notify_cancel():
         return
     try:

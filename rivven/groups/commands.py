@@ -10,7 +10,7 @@ exception.
 from __future__ import annotations
 
 from collections.abc import Generator, Mapping
-from typing import Any, Generic, NamedTuple
+from typing import Any, NamedTuple
 from uuid import UUID
 
 from msgspec import Struct
@@ -18,12 +18,12 @@ from msgspec import Struct
 from rivven.errors import ErrorCode
 from rivven.groups.events import CommittedOffset
 from rivven.groups.group import GroupState, Protocols
-from rivven.machine.command import Command, Reply
+from rivven.machine.command import Command
 from rivven.shards.transactional_records import ProducerEpoch
 from rivven.types import PartitionByName
 
 
-class GroupCommand(Command[Reply], frozen=True):
+class GroupCommand[Reply](Command[Reply], frozen=True):
     """A command about one group, whose id selects the shard."""
 
     group_id: str
@@ -172,7 +172,7 @@ class MemberRequest(Command[object], frozen=True):
     principal: str = ""
 
 
-class ShareRequest(GroupCommand["Reply | MemberRefused"], Generic[Reply], frozen=True):
+class ShareRequest[Reply](GroupCommand["Reply | MemberRefused"], frozen=True):
     """Wraps a command for a share group (`share/commands`). It may be answered with `MemberRefused`."""
 
     command: Command[Reply]

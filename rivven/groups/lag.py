@@ -11,7 +11,7 @@ import heapq
 from collections.abc import Generator, Mapping
 from contextlib import suppress
 from itertools import zip_longest
-from typing import TYPE_CHECKING, NamedTuple, TypeAlias
+from typing import TYPE_CHECKING, NamedTuple
 from uuid import UUID
 
 from rivven.errors import RivvenError
@@ -25,7 +25,7 @@ if TYPE_CHECKING:
     from rivven.groups.groups import GroupMachine
     from rivven.groups.share.waiting_jobs import OpenRecords
 
-Progress: TypeAlias = "Mapping[int, CommittedOffset | OpenRecords]"
+type Progress = "Mapping[int, CommittedOffset | OpenRecords]"
 """How far a group has read in a topic's partitions, by index."""
 
 

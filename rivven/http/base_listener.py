@@ -11,7 +11,7 @@ import importlib
 import socket
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Iterable
-from typing import TYPE_CHECKING, Any, TypeVar
+from typing import TYPE_CHECKING, Any
 
 from rivven.config.value_types import BOTH_FAMILIES, Address, parse_bind
 from rivven.core.tasks import Tasks
@@ -31,7 +31,6 @@ ACCEPT_RETRY_SECONDS = 0.5
 BACKLOG = 64
 """Connections the kernel holds while the listener's code is still being imported."""
 
-T = TypeVar("T")
 
 _log = get_logger("rivven.http")
 
@@ -119,7 +118,7 @@ class HttpListener(ABC):
     def _forget(self, connection: HttpConnection) -> None:
         del self._connections[connection]
 
-    async def _load(self, build: Callable[[], T]) -> T:
+    async def _load[T](self, build: Callable[[], T]) -> T:
         """Import h11 and call `build` on a thread, so that Kafka clients do not wait for either."""
         await asyncio.to_thread(importlib.import_module, "rivven.http.connection")
         return await asyncio.to_thread(build)

@@ -17,7 +17,7 @@ from collections import deque
 from collections.abc import Callable, MutableMapping
 from email.utils import formatdate
 from http import HTTPStatus
-from typing import Any, TypeVar
+from typing import Any
 from urllib.parse import unquote
 
 import h11
@@ -82,8 +82,6 @@ _PROXY_HEADER_STARTS = (b"PROXY ", b"\r\n\r\n\0\r\nQUIT\n")
 _CLOSE = (b"connection", b"close")
 
 _log = get_logger("rivven.http")
-
-T = TypeVar("T")
 
 
 class HttpConnection:
@@ -314,7 +312,7 @@ class HttpConnection:
         except OSError:
             self.close()
 
-    async def _retry_until_ready(self, attempt: Callable[[], T]) -> T:
+    async def _retry_until_ready[T](self, attempt: Callable[[], T]) -> T:
         """Repeat an operation of the transport until it does not block."""
         while True:
             self._check_open()

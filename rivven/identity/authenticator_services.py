@@ -7,7 +7,7 @@ It holds and forwards; it decides nothing. Mechanisms of other packages need no 
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable
-from typing import Protocol, TypeVar
+from typing import Protocol
 
 from rivven.identity.authenticator import Authenticated, Credential, Rejected
 from rivven.identity.bearer import BearerAuthentication
@@ -17,8 +17,6 @@ from rivven.identity.oidc.issuers import Issuers
 from rivven.identity.tokens.token_authentication import TokenAuthentication
 from rivven.identity.users import Users
 from rivven.protocol.scram import ScramMechanism, ScramVerifier
-
-Result = TypeVar("Result")
 
 
 class Passwords(Protocol):
@@ -31,7 +29,7 @@ class Passwords(Protocol):
         """Whether this is the user's password, for a login from address `host`."""
         ...
 
-    def work(self, derivation: Callable[[], Result]) -> Awaitable[Result]:
+    def work[Result](self, derivation: Callable[[], Result]) -> Awaitable[Result]:
         """Run a key derivation where it does not hold up the event loop."""
         ...
 

@@ -15,7 +15,7 @@ import traceback
 from collections.abc import Callable
 from concurrent.futures import Future, ThreadPoolExecutor
 from dataclasses import dataclass, replace
-from typing import Any, TypeVar
+from typing import Any
 
 from rivven.core.tasks import Tasks
 from rivven.identity.authenticator import (
@@ -39,7 +39,6 @@ from rivven_shared.names.principals import GROUP, ROLE, USER
 THREADS = 16
 """The threads of each installed mechanism. Further calls wait, each for as long as its connection does."""
 
-Result = TypeVar("Result")
 
 _OWN_THREADS: contextvars.ContextVar[PluginThreads | None] = contextvars.ContextVar("threads", default=None)
 
@@ -47,7 +46,7 @@ _OWN_THREADS: contextvars.ContextVar[PluginThreads | None] = contextvars.Context
 class SeparatingExecutor(ThreadPoolExecutor):
     """A default executor that passes the calls of installed mechanisms on to their own threads."""
 
-    def submit(self, fn: Callable[..., Result], /, *args: Any, **kwargs: Any) -> Future[Result]:
+    def submit[Result](self, fn: Callable[..., Result], /, *args: Any, **kwargs: Any) -> Future[Result]:
         if (threads := _OWN_THREADS.get()) is not None:
             return threads.submit(fn, *args, **kwargs)
         return super().submit(fn, *args, **kwargs)

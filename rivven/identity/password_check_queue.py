@@ -19,7 +19,7 @@ from collections import Counter, OrderedDict, deque
 from collections.abc import Callable, Hashable
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass, field
-from typing import TYPE_CHECKING, Any, TypeVar, cast
+from typing import TYPE_CHECKING, Any, cast
 
 from rivven.clock import Clock
 from rivven.core.fair_share import move_to_back, tenant_of_holder
@@ -62,9 +62,6 @@ NO_ROOM_TEXT = "too many passwords wait to be checked; try again"
 """The refusal for a full queue. It reveals nothing about the user."""
 
 TOKEN_PREFIX = "rvn_"  # noqa: S105 - how the text of any token begins
-
-
-Result = TypeVar("Result")
 
 
 @dataclass(eq=False, slots=True)
@@ -247,7 +244,7 @@ class PasswordVerifications:
             return Rejected(f"the credential of user {shown} was changed or removed during the login")
         return current
 
-    async def work(self, derivation: Callable[[], Result]) -> Result:
+    async def work[Result](self, derivation: Callable[[], Result]) -> Result:
         """Run another derivation on the same threads, for a password that an administrator sets. The callers
         are trusted, so this queue has no limit."""
         return await asyncio.get_running_loop().run_in_executor(self._threads(), derivation)

@@ -35,7 +35,7 @@ from collections.abc import Awaitable, Callable, Collection, Container, Iterator
 from contextlib import ExitStack, contextmanager, suppress
 from dataclasses import replace
 from functools import partial
-from typing import Final, TypeVar
+from typing import Final
 from uuid import UUID
 
 from rivven.clock import Clock
@@ -79,8 +79,6 @@ raises OSError.
 """
 
 _log = logging.getLogger("rivven.keys")
-
-T = TypeVar("T")
 
 
 class LoadedTopicKeys:
@@ -237,7 +235,7 @@ class HeldTopics:
             topic.wipe()
         self._worker.close()
 
-    async def run(self, job: Callable[[], T]) -> T:
+    async def run[T](self, job: Callable[[], T]) -> T:
         """Run a blocking job on a thread."""
         return await run_on_worker(self._threads, self._worker, job)
 

@@ -15,7 +15,7 @@ import threading
 from collections import Counter
 from collections.abc import Callable, Mapping
 from contextlib import suppress
-from typing import Final, TypeVar
+from typing import Final
 
 from rivven_keys.keyring_file import KeyringFile
 from rivven_keys.provider import (
@@ -44,8 +44,6 @@ _OUTCOME_OF: Final = (
     (KeyGone, "gone"),
     (KeyMismatch, "mismatch"),
 )
-
-T = TypeVar("T")
 
 
 class MeteredProvider:
@@ -222,7 +220,7 @@ class MeteredProvider:
         if self.previous is not None:
             self.previous.close()
 
-    def _counted_call(self, operation: str, call: Callable[[], T]) -> T:
+    def _counted_call[T](self, operation: str, call: Callable[[], T]) -> T:
         outcome = "failed"
         try:
             result = call()

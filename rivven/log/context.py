@@ -23,7 +23,7 @@ import logging
 from collections.abc import Callable, Coroutine
 from dataclasses import dataclass
 from functools import partial
-from typing import Any, Protocol, TypeVar
+from typing import Any, Protocol
 from uuid import UUID
 
 from rivven.clock import Clock
@@ -59,7 +59,6 @@ SLOW_DISK_SECONDS = 1.0
 ERROR_LOG_SECONDS = 5.0
 """Least interval between messages about refused writes. A full disk refuses thousands a second."""
 
-T = TypeVar("T")
 _log = logging.getLogger("rivven.log")
 
 
@@ -366,7 +365,7 @@ class LogContext:
         if not self._closed:
             self.janitor.submit(job)
 
-    async def run_to_completion(self, change: Coroutine[Any, Any, T]) -> T:
+    async def run_to_completion[T](self, change: Coroutine[Any, Any, T]) -> T:
         """Run a change of a log's files to completion, even if the caller is cancelled. Closing the directory
         waits for it.
         """

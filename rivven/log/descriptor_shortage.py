@@ -10,9 +10,6 @@ import errno
 import logging
 import threading
 from collections.abc import Callable
-from typing import TypeVar
-
-T = TypeVar("T")
 
 SHORTAGE = frozenset({errno.EMFILE, errno.ENFILE})
 """The errors of `open` when the process, or the whole system, has no free descriptor."""
@@ -33,7 +30,7 @@ def is_shortage(error: BaseException | None) -> bool:
     return isinstance(error, OSError) and error.errno in SHORTAGE
 
 
-def with_retries(step: Callable[[], T], pause: Callable[[float], object] | None = None) -> T:
+def with_retries[T](step: Callable[[], T], pause: Callable[[float], object] | None = None) -> T:
     """Run `step`, and retry it while no file descriptor is free. A failed step must have changed nothing.
 
     Raises the step's errors, but a descriptor shortage only after TRIES_MAX attempts.

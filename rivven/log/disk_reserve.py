@@ -23,7 +23,7 @@ import posixpath
 import threading
 from collections.abc import Callable, Sequence
 from functools import partial
-from typing import Final, TypeVar
+from typing import Final
 
 from rivven.log.files import NO_SPACE, Buffer, File, Files, Lock, OpenMode, WrappedFile, WrappedFiles
 
@@ -56,7 +56,6 @@ REBUILDABLE_SUFFIXES: Final = (
 )
 """The suffixes of files that may not use the reserve, because they can be rebuilt from the records."""
 
-T = TypeVar("T")
 _log = logging.getLogger("rivven.log")
 
 
@@ -157,7 +156,7 @@ class DiskReserve:
         except OSError:
             return 0
 
-    def retry_with_reserve(self, path: str, needed: int, step: Callable[[], T]) -> T:
+    def retry_with_reserve[T](self, path: str, needed: int, step: Callable[[], T]) -> T:
         """Runs `step`, a file operation on `path`. While it fails for lack of space, `needed` bytes of the
         reserve are freed and it is tried again, unless the file can be rebuilt. A failed step must have
         changed nothing. Raises OSError.

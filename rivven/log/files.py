@@ -26,7 +26,7 @@ import threading
 import weakref
 from collections import OrderedDict
 from collections.abc import Callable, Iterable, Iterator, Sequence
-from typing import Protocol, TypeVar
+from typing import Protocol
 
 from rivven.log.descriptor_shortage import is_shortage, with_retries
 from rivven.log.syncfs import load_syncfs
@@ -45,7 +45,6 @@ _NOT_OPENED = frozenset({errno.ENOENT, errno.ENOTDIR, errno.EACCES})
 nothing was lost. A deletion may just have renamed it.
 """
 
-T = TypeVar("T")
 
 OPEN_RETRIES_MAX = 8
 """The attempts to open a file when no descriptor is free. Each closes half of the cached files, so eight
@@ -574,7 +573,7 @@ class FileCache:
                 self._make_room()
         return loan
 
-    def retrying(self, use: Callable[[], T]) -> T:
+    def retrying[T](self, use: Callable[[], T]) -> T:
         """Call `use`. If no descriptor is free, close cached files and try again. Raises OSError."""
         for _ in range(OPEN_RETRIES_MAX):
             try:
@@ -749,7 +748,7 @@ class SyncGuardedFiles(WrappedFiles):
     def sync_all(self, path: str) -> bool:
         return self._sync(self._files.sync_all, path)
 
-    def _sync(self, sync: Callable[[str], T], path: str) -> T:
+    def _sync[T](self, sync: Callable[[str], T], path: str) -> T:
         try:
             return sync(path)
         except OSError as error:

@@ -23,7 +23,7 @@ from collections.abc import Callable, Iterable, Sequence
 from functools import partial
 from struct import Struct
 from struct import error as struct_error
-from typing import NamedTuple, TypeVar
+from typing import NamedTuple
 from uuid import UUID
 
 from rivven.clock import Clock
@@ -56,9 +56,6 @@ _partition = Struct(">16sI")
 _unreadable_batch = Struct(">16sIqIqq")
 
 _log = logging.getLogger("rivven.log")
-
-
-T = TypeVar("T")
 
 
 class Unreadable(NamedTuple):
@@ -295,5 +292,5 @@ class Examiner:
             _log.warning("%s: %s", path, error)  # the next start checks again
         self._has_file = True
 
-    async def _on_thread(self, job: Callable[[], T]) -> T:
+    async def _on_thread[T](self, job: Callable[[], T]) -> T:
         return await run_on_worker(self._threads, self._thread, job)

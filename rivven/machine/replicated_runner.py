@@ -28,7 +28,7 @@ from collections import deque
 from collections.abc import Callable, Iterable, Iterator
 from dataclasses import dataclass, field
 from itertools import islice
-from typing import Any, Generic, TypeVar
+from typing import Any
 
 from rivven.clock import Clock
 from rivven.errors import ErrorCode, RivvenError
@@ -39,7 +39,6 @@ from rivven.machine.state_machine import JournalRecord, MachineStopped, StateMac
 
 _log = logging.getLogger("rivven.machine")
 
-M = TypeVar("M", bound=StateMachine)
 
 ENTRY_BYTES_MAX = 15 * 1024 * 1024
 """The size limit for the events of one command, which keeps a Raft message below 16 MiB.
@@ -80,7 +79,7 @@ class _Proposal:
                 future.set_result(reply)
 
 
-class ReplicatedRunner(Generic[M]):
+class ReplicatedRunner[M: StateMachine]:
     """Decides and applies the commands of a state machine that Raft replicates. A `raft_member.RaftMember`
     connects it to the log. It belongs to the event loop.
     """

@@ -27,7 +27,7 @@ import logging
 from collections import deque
 from collections.abc import Callable, Hashable, Iterable
 from contextvars import Context
-from typing import Any, Generic, TypeVar
+from typing import Any
 
 from msgspec import Struct
 
@@ -41,7 +41,6 @@ from rivven.machine.state_machine import JournalRecord, MachineStopped, Moment, 
 
 _log = logging.getLogger("rivven.machine")
 
-M = TypeVar("M", bound=StateMachine)
 
 WAITING_MAX = 100_000
 """The most commands awaiting a reply in one state machine. Connection limits keep the number far lower, so
@@ -76,7 +75,7 @@ class _Decision(Struct, frozen=True):
     durable: asyncio.Future[int] | None
 
 
-class Runner(Generic[M]):
+class Runner[M: StateMachine]:
     """Drives one state machine and its journal, on the event loop. A `timed` machine gets the time as a
     `Moment`, and others in milliseconds.
     """

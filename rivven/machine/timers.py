@@ -11,15 +11,12 @@ a command, which must not change its state, and `set` them when it applies the e
 from __future__ import annotations
 
 from heapq import heapify, heappop, heappush
-from typing import Generic, TypeVar
-
-K = TypeVar("K", bound=str | tuple[str, ...])
 
 STALE_MIN = 64
 """The heap is rebuilt when its outdated entries exceed the number of timers by more than this."""
 
 
-class Timers(Generic[K]):
+class Timers[K: str | tuple[str, ...]]:
     """Holds one deadline in milliseconds per key."""
 
     __slots__ = ("_at", "_heap")

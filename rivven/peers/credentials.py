@@ -12,7 +12,6 @@ from collections import deque
 from collections.abc import Callable
 from functools import partial
 from pathlib import Path
-from typing import TypeVar
 
 from cryptography.hazmat.primitives.asymmetric.ec import EllipticCurvePrivateKey
 from cryptography.hazmat.primitives.serialization import Encoding, PublicFormat
@@ -38,8 +37,6 @@ from rivven.tls.material import REREAD_S
 _log = logging.getLogger("rivven.peers")
 
 DROPPED_REMEMBERED = 100
-
-_Part = TypeVar("_Part")
 
 
 class PeerCredentials:
@@ -196,7 +193,7 @@ class LiveCredentials:
                 ", ".join(map(str, others)),
             )
 
-    async def _reread(self, key: str, read: Callable[[], _Part], before: _Part) -> _Part:
+    async def _reread[Part](self, key: str, read: Callable[[], Part], before: Part) -> Part:
         try:
             part = await asyncio.to_thread(read)
         except (ValueError, ConfigError) as error:

@@ -8,18 +8,15 @@ from __future__ import annotations
 
 from collections.abc import Generator, Iterator
 from functools import cache
-from typing import Any, Final, TypeVar, overload
+from typing import Any, Final, overload
 
 from rivven.protocol.schema import Struct
 
 PIECE_ELEMENTS: Final = 500
 """The list elements in one chunk of a split message, including those of nested lists."""
 
-S = TypeVar("S", bound=Struct)
-T = TypeVar("T", bound=Struct)
 
-
-def split_message(whole: S, size: int = PIECE_ELEMENTS) -> Iterator[S]:
+def split_message[S: Struct](whole: S, size: int = PIECE_ELEMENTS) -> Iterator[S]:
     """Yield the struct itself if it has fewer than `size` list elements, else copies with a chunk each."""
     if _count_elements(whole, size) < size:
         yield whole
@@ -42,7 +39,7 @@ def split_message(whole: S, size: int = PIECE_ELEMENTS) -> Iterator[S]:
         yield _copy(whole, taken)
 
 
-def join(whole: S, more: S) -> None:
+def join[S: Struct](whole: S, more: S) -> None:
     """Append the lists of `more` to those of `whole`. An element that was split in two is merged again."""
     for name in _list_fields(type(whole)):
         values, others = getattr(whole, name), getattr(more, name)
@@ -58,9 +55,11 @@ def join(whole: S, more: S) -> None:
 
 
 @overload
-def split_together(whole: S, /, *, size: int = ...) -> Iterator[tuple[S]]: ...
+def split_together[S: Struct](whole: S, /, *, size: int = ...) -> Iterator[tuple[S]]: ...
 @overload
-def split_together(whole: S, other: T, /, *, size: int = ...) -> Iterator[tuple[S, T]]: ...
+def split_together[S: Struct, T: Struct](
+    whole: S, other: T, /, *, size: int = ...
+) -> Iterator[tuple[S, T]]: ...
 def split_together(*wholes: Struct, size: int = PIECE_ELEMENTS) -> Iterator[tuple[Struct, ...]]:
     """Split several structs at the same indexes into copies with at most `size` elements per list. This keeps
     a request aligned with a response that has an entry per element. Nested lists stay whole."""
@@ -113,7 +112,7 @@ def _count_elements(struct: Struct, enough: int) -> int:
     return count
 
 
-def _copy(whole: S, lists: dict[str, list[Any]]) -> S:
+def _copy[S: Struct](whole: S, lists: dict[str, list[Any]]) -> S:
     copied = object.__new__(type(whole))
     for field in whole.__fields__:
         value = getattr(whole, field.name)

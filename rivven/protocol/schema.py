@@ -19,7 +19,7 @@ This module must not know a byte layout. `parse_compiler` and `write_compiler` g
 from __future__ import annotations
 
 from dataclasses import dataclass, replace
-from typing import Any, ClassVar, Final, Literal, NamedTuple, TypeVar, dataclass_transform
+from typing import Any, ClassVar, Final, Literal, NamedTuple, dataclass_transform
 from uuid import UUID
 
 from rivven.protocol.api import ApiKey
@@ -320,9 +320,6 @@ class Data(Message):
         DATA[cls.__name__] = cls
 
 
-_S = TypeVar("_S", bound=Struct)
-
-
-def fields_of(cls: type[_S], version: int) -> tuple[Field, ...]:
+def fields_of[S: Struct](cls: type[S], version: int) -> tuple[Field, ...]:
     """The fields that a version's layout carries, in wire order (tagged ones included)."""
     return tuple(field for field in cls.__fields__ if field.in_version(version))

@@ -15,7 +15,7 @@ from __future__ import annotations
 from collections.abc import Iterator, Sequence
 from functools import partial
 from struct import Struct
-from typing import NamedTuple, TypeAlias
+from typing import NamedTuple
 
 from crc32c import crc32c
 
@@ -51,7 +51,7 @@ __all__ = [
     "read_records",
 ]
 
-BytesLike: TypeAlias = bytes | bytearray | memoryview
+type BytesLike = bytes | bytearray | memoryview
 
 HEADER_BYTES = 61
 MAGIC = 2

@@ -16,12 +16,11 @@ from __future__ import annotations
 import zlib
 from struct import Struct
 from struct import error as struct_error
-from typing import TypeAlias
 
 from rivven.records.decode_errors import CodecUnknown, InflateLimitExceeded, RecordsUnreadable
 from rivven.records.uninitialized_buffers import uncleared
 
-Buffer: TypeAlias = bytes | bytearray | memoryview
+type Buffer = bytes | bytearray | memoryview
 
 NONE, GZIP, SNAPPY, LZ4, ZSTD = range(5)
 

@@ -15,7 +15,7 @@ from collections.abc import Sequence
 from hashlib import sha256
 from itertools import pairwise
 from operator import attrgetter, itemgetter
-from typing import Annotated, TypeVar
+from typing import Annotated
 from uuid import UUID
 
 import msgspec
@@ -38,7 +38,6 @@ size lists a petabyte.
 Count = Annotated[int, Meta(ge=0, le=2**63 - 1)]
 Name = Annotated[str, Meta(pattern=r"^[0-9]{20}-[0-9]{1,10}-[0-9a-f]{16}(\.page)?\Z")]
 Epochs = tuple[tuple[Count, Count], ...]
-T = TypeVar("T")
 
 
 class ManifestEntry(Struct, frozen=True, array_like=True, gc=False):
@@ -78,9 +77,6 @@ class Page(ManifestEntry, frozen=True, array_like=True, gc=False):
     """The manifest's entry for a page: an immutable object that lists older uploaded pieces, so that the
     manifest's head stays small.
     """
-
-
-S = TypeVar("S", bound=ManifestEntry)
 
 
 class ManifestHead(Struct, frozen=True, array_like=True):
@@ -133,7 +129,7 @@ def topic_folder(topic_id: UUID, era: int = 0) -> str:
     return f"{topic_id}.{era}/" if era else f"{topic_id}/"
 
 
-def entries_ending_after(spans: Sequence[S], offset: int) -> Sequence[S]:
+def entries_ending_after[S: ManifestEntry](spans: Sequence[S], offset: int) -> Sequence[S]:
     """Returns the manifest entries that end after `offset`."""
     return spans[bisect_right(spans, offset, key=attrgetter("end_offset")) :]
 
@@ -153,7 +149,7 @@ def pack(magic: bytes, value: object) -> bytes:
     return framed_file.encode(magic, VERSION, msgspec.msgpack.encode(value))
 
 
-def unpack(key: str, content: bytes, magic: bytes, kind: type[T], digest: bytes | None = None) -> T:
+def unpack[T](key: str, content: bytes, magic: bytes, kind: type[T], digest: bytes | None = None) -> T:
     """Decodes a manifest object. Raises Altered if it is damaged, of another type, or fails `digest`."""
     if digest is not None and sha256(content).digest() != digest:
         raise Altered(f"the object {key} does not match its checksum in the manifest")

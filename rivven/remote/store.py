@@ -25,7 +25,7 @@ from contextlib import contextmanager
 from enum import Enum, auto
 from functools import partial
 from pathlib import Path
-from typing import Annotated, Any, NamedTuple, Protocol, TypeVar
+from typing import Annotated, Any, NamedTuple, Protocol
 
 import msgspec
 from msgspec import Meta, Struct
@@ -54,8 +54,6 @@ STALE_SECONDS = 900
 """A fault of an action, such as listing, is cleared once it has not recurred for this long, since nothing may
 be retrying that action.
 """
-
-T = TypeVar("T")
 
 
 class ForeignPrefix(BucketError):
@@ -315,7 +313,7 @@ class RemoteStore:
         with self.reporting_faults("listing"):
             return [found.key for found in await self.bucket.list(prefix)]
 
-    async def decoded(self, key: str, start: int, size: int, decode: Callable[[bytes], T]) -> T:
+    async def decoded[T](self, key: str, start: int, size: int, decode: Callable[[bytes], T]) -> T:
         """Downloads and decodes a manifest page or an object's footer, unless it is cached. `decode` may
         raise Altered.
         """

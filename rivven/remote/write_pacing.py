@@ -9,7 +9,7 @@ import asyncio
 import math
 from collections import OrderedDict
 from collections.abc import Awaitable, Callable, Sequence
-from typing import Final, TypeVar
+from typing import Final
 
 from rivven.clock import Clock
 from rivven.remote.bucket import Throttled
@@ -26,8 +26,6 @@ LIMITED_SECONDS: Final = 3600
 """How long writes stay spaced after the store has throttled one. It ends, because a store without such a
 limit may only have been overloaded.
 """
-
-T = TypeVar("T")
 
 
 class WritePace:
@@ -47,7 +45,7 @@ class WritePace:
     def limited(self) -> bool:
         return self._now() < self._limited_until
 
-    async def write(self, keys: Sequence[str], call: Callable[[], Awaitable[T]]) -> T:
+    async def write[T](self, keys: Sequence[str], call: Callable[[], Awaitable[T]]) -> T:
         """Returns the result of `call`, which writes or deletes these keys. Raises what it raises."""
         # `early` is by how many seconds this write comes too soon after the last one to any of its keys.
         early = max((self._free_at.get(key, -math.inf) for key in keys), default=-math.inf) - self._now()

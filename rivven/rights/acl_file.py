@@ -14,7 +14,7 @@ from __future__ import annotations
 import json
 from collections.abc import Mapping
 from enum import IntEnum
-from typing import Any, TypeVar
+from typing import Any
 
 from rivven.core.permission_actions import RESOURCE_TYPES
 from rivven.types import (
@@ -38,8 +38,6 @@ _KEYS = ("principal", "host", "resource_type", "resource", "pattern", "operation
 
 _NAMELESS = (ResourceType.USER, ResourceType.DELEGATION_TOKEN)
 """The resource types that `rivven acl list` prints as ``unknown``: its library has no names for them."""
-
-_Word = TypeVar("_Word", bound=IntEnum)
 
 
 class AclFileProblem(ValueError):
@@ -110,7 +108,7 @@ _OPERATIONS = {
 }
 
 
-def _parse_keyword(entry: Mapping[str, str], key: str, words: Mapping[str, _Word]) -> _Word:
+def _parse_keyword[Word: IntEnum](entry: Mapping[str, str], key: str, words: Mapping[str, Word]) -> Word:
     found = words.get(entry[key].lower().replace("_", "-"))
     if found is None:
         raise ValueError(f"{key}: must be one of {', '.join(words)}")

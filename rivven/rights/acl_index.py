@@ -12,14 +12,11 @@ from __future__ import annotations
 
 from collections import Counter, defaultdict
 from collections.abc import Collection, Iterable, Iterator
-from typing import TypeVar
 
 from rivven.rights.user_resources import equivalent_resource_names
 from rivven.types import WILDCARD, AclBinding, PatternType, Permission, ResourceType
 from rivven_shared.names.hosts import host_key, prefix_length, ranges_around
 from rivven_shared.names.principals import denial_key
-
-K = TypeVar("K")
 
 EVERYONE = "User:*"
 """The principal that matches every principal, whatever its type, as in Kafka."""
@@ -40,7 +37,7 @@ def keys_of(principals: Collection[str]) -> Collection[str]:
     return dict.fromkeys((*principals, *map(denial_key, principals), EVERYONE))
 
 
-def _remove(table: dict[K, list[AclBinding]], key: K, gone: Iterable[AclBinding]) -> None:
+def _remove[K](table: dict[K, list[AclBinding]], key: K, gone: Iterable[AclBinding]) -> None:
     """Remove the ACLs `gone` from one list of a table, and drop the list once it is empty.
 
     Rules are compared by identity, which is several times faster. A rule that is listed twice is removed

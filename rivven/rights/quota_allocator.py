@@ -14,7 +14,7 @@ a report for another allocator is refused, and the node then sends everything.
 from __future__ import annotations
 
 from collections.abc import Collection, Hashable, Mapping
-from typing import Final, TypeVar
+from typing import Final
 
 from msgspec import Struct
 
@@ -27,7 +27,6 @@ RESERVE: Final = 0.01
 PATIENCE_S: Final = 3.0
 """How long a new controller waits for every node's first report before it grants shares."""
 
-K = TypeVar("K", bound=Hashable)
 
 Figures = dict[str, float]
 """The usage counters and totals of one tenant or namespace on one node, by name. Zero values are omitted."""
@@ -78,7 +77,7 @@ class UsageGrant(Struct, frozen=True):
     """Whether `elsewhere` is a full snapshot rather than a delta."""
 
 
-def divide_fairly(amount: float, demands: Mapping[K, float]) -> dict[K, float]:
+def divide_fairly[K: Hashable](amount: float, demands: Mapping[K, float]) -> dict[K, float]:
     """Returns a max-min fair division of `amount`: equal parts, with the surplus of small demands going to
     the larger demands.
     """

@@ -23,16 +23,17 @@ import asyncio
 import logging
 from abc import ABC, abstractmethod
 from collections.abc import Callable
-from typing import Any, ClassVar, Generic
+from typing import Any, ClassVar
 
 from rivven.clock import Clock
 from rivven.cluster.partition import Partition
 from rivven.core.tasks import Tasks
 from rivven.core.time_slices import Scheduler, current_time_slice
 from rivven.errors import ErrorCode, RivvenError, StorageFailed
-from rivven.machine.command import Command, Reply
+from rivven.machine.command import Command
 from rivven.machine.journal import EntryRefused
-from rivven.machine.runner import M, Runner, steady_ms
+from rivven.machine.runner import Runner, steady_ms
+from rivven.machine.state_machine import StateMachine
 from rivven.shards.journal import PartitionJournal
 from rivven.shards.leader_term import Term
 from rivven.shards.sharding import shard_of
@@ -76,7 +77,7 @@ class NotCoordinator(RivvenError):
     code = ErrorCode.NOT_COORDINATOR
 
 
-class Shard(Generic[M]):
+class Shard[M: StateMachine]:
     """One partition of a coordinator's internal topic with its state machine, for as long as this node leads
     it.
     """
@@ -131,7 +132,7 @@ class Shard(Generic[M]):
                 raise CoordinatorUnavailable("another broker may be the coordinator by now") from error
 
 
-class Coordinator(ABC, Generic[M]):
+class Coordinator[M: StateMachine](ABC):
     """Runs the state machines for the partitions of one internal topic, on the event loop.
 
     `open_store(index)` gives the partition of a shard on a single node. In a cluster it is None, and shards
@@ -349,7 +350,7 @@ class Coordinator(ABC, Generic[M]):
         await self.confirm(index, since)
         return self._shard(index).check().deciding
 
-    async def submit_to(self, index: int, command: Command[Reply]) -> Reply:
+    async def submit_to[Reply](self, index: int, command: Command[Reply]) -> Reply:
         """Submit a command to one shard and return its reply. It is decided before anything is awaited."""
         shard = self._shard(index)
         if self.admit is not None and (key := self._made_by(command, shard.check().deciding)):
@@ -387,7 +388,7 @@ class Coordinator(ABC, Generic[M]):
             raise NotCoordinator("another broker is the coordinator")
         return shard
 
-    async def _ask(self, shard: Shard[M], command: Command[Reply]) -> Reply:
+    async def _ask[Reply](self, shard: Shard[M], command: Command[Reply]) -> Reply:
         """Submits a command to a shard, and returns the reply once this node is sure that it still leads."""
         runner = shard.check()
         if isinstance(command, self.writers) and self._clock.monotonic() < shard.writes_from:

@@ -9,7 +9,6 @@ from __future__ import annotations
 
 from bisect import bisect_left
 from collections.abc import Callable, Iterator, Sequence
-from typing import Generic, TypeVar
 
 LABEL_VALUES_MAX = 1000  # per instrument; label values come from tables and configuration, never from clients
 
@@ -82,10 +81,7 @@ class Histogram:
         return float("inf")
 
 
-Instrument = TypeVar("Instrument", Counter, Gauge, Histogram)
-
-
-class MetricFamily(Generic[Instrument]):
+class MetricFamily[Instrument: (Counter, Gauge, Histogram)]:
     """A named metric: one instrument per combination of label values, made on first use."""
 
     __slots__ = ("_children", "_make", "doc", "kind", "labels", "name")

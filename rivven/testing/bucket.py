@@ -7,12 +7,9 @@ import hashlib
 import random
 from collections import Counter
 from collections.abc import Callable, Sequence
-from typing import TypeVar
 
 from rivven.clock import Clock, SystemClock
 from rivven.remote.bucket import Body, BucketError, Conflict, Got, Listed, Missing, NoVerdict, Throttled
-
-T = TypeVar("T")
 
 DELAYED_CALLS_MAX = 20
 
@@ -116,7 +113,7 @@ class FakeBucket:
             self.throttled += 1
             raise Throttled(f"{key}: the object was written a moment ago, so this write is throttled")
 
-    async def _call(self, name: str, effect: Callable[[], T]) -> T:
+    async def _call[T](self, name: str, effect: Callable[[], T]) -> T:
         self.calls[name] += 1
         await self._simulate_latency()
         await self.flowing.wait()

@@ -11,7 +11,7 @@ from collections.abc import Callable, Collection, Iterable, Mapping
 from contextlib import closing
 from itertools import product
 from types import SimpleNamespace
-from typing import Any, TypeVar, cast
+from typing import Any, cast
 from uuid import UUID
 
 from rivven.audit.chain import Chain, Head
@@ -59,7 +59,6 @@ __all__ = [
     "check_provider_outage",
 ]
 
-T = TypeVar("T")
 
 SaslClient = Callable[[bytes | None], bytes]
 """Returns a client's next token. It gets None at first, and then each challenge."""
@@ -76,7 +75,7 @@ def _require(condition: object, problem: str) -> None:
         raise AssertionError(problem)
 
 
-def build_plugin(factory: Callable[..., T], settings: Mapping[str, Any] | None = None) -> T:
+def build_plugin[T](factory: Callable[..., T], settings: Mapping[str, Any] | None = None) -> T:
     """Builds a plug-in from its settings as the YAML file has them. Raises ValueError if they are refused."""
     return factory(*_settings_arguments(factory, settings or {}))
 

@@ -12,7 +12,6 @@ import hashlib
 from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass, field
 from itertools import pairwise
-from typing import TypeVar
 
 from cryptography import x509
 from cryptography.hazmat.primitives.serialization import Encoding
@@ -20,8 +19,6 @@ from cryptography.x509.oid import ExtendedKeyUsageOID
 
 from rivven.tls.crls import NO_CRL_SIGN, Crl, may_sign, newest_by_point
 from rivven.tls.x509_signatures import Name, issued_by, normalized_name
-
-Kind = TypeVar("Kind", bound=x509.ExtensionType)
 
 CHAIN_MAX = 10
 """The most client certificates examined, and the longest path. Real chains have two to four."""
@@ -345,7 +342,7 @@ def _has_name_constraints(authority: _Certificate) -> bool:
     return _extension_value(authority.parsed.extensions, x509.NameConstraints) is not None
 
 
-def _extension_value(found: x509.Extensions, kind: type[Kind]) -> Kind | None:
+def _extension_value[Kind: x509.ExtensionType](found: x509.Extensions, kind: type[Kind]) -> Kind | None:
     try:
         return found.get_extension_for_class(kind).value
     except x509.ExtensionNotFound:

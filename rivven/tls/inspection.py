@@ -10,7 +10,6 @@ import warnings
 from dataclasses import dataclass
 from datetime import datetime
 from pathlib import Path
-from typing import TypeVar
 
 from cryptography import x509
 from cryptography.exceptions import UnsupportedAlgorithm
@@ -21,8 +20,6 @@ from rivven.tls.certificate import BUNDLE_MAX, MalformedCertificate, certificate
 from rivven.tls.files import CRL_BYTES_MAX
 from rivven.tls.x509_names import distinguished_name
 from rivven_shared.file_owners import why_failed
-
-_Extension = TypeVar("_Extension", bound=x509.ExtensionType)
 
 _UNREADABLE = (
     ValueError,
@@ -234,7 +231,7 @@ class _Extensions:
             found.append("neither a subject nor a subjectAltName")
         return found
 
-    def _extension_value(self, kind: type[_Extension]) -> _Extension | None:
+    def _extension_value[Extension: x509.ExtensionType](self, kind: type[Extension]) -> Extension | None:
         try:
             found = self._certificate.extensions.get_extension_for_class(kind)
         except x509.ExtensionNotFound:

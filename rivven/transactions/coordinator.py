@@ -27,7 +27,6 @@ from rivven.clock import Clock
 from rivven.cluster.metadata.topic_names import TRANSACTION_TOPIC
 from rivven.core.tasks import Tasks, wait_for_event
 from rivven.errors import RivvenError
-from rivven.machine.command import Reply
 from rivven.shards.service import RELOAD_SECONDS, Coordinator, CoordinatorLoading, Shard
 from rivven.shards.store import PartitionStore
 from rivven.shards.transactional_records import ProducerEpoch
@@ -89,7 +88,7 @@ class TransactionCoordinator(Coordinator[TransactionMachine]):
         self._ending: dict[str, asyncio.Event] = {}
         """By transactional id: an event that is set once its markers are written."""
 
-    async def submit(self, command: TransactionCommand[Reply]) -> Reply:
+    async def submit[Reply](self, command: TransactionCommand[Reply]) -> Reply:
         """Submits a command to the shard of its transactional id, and returns the reply. Raises RivvenError.
 
         It waits a short while for pending markers, both before it repeats a command that they held up and

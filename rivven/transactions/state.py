@@ -10,7 +10,7 @@ from enum import StrEnum
 
 from msgspec import Struct
 
-from rivven.machine.command import Command, Reply
+from rivven.machine.command import Command
 from rivven.records.control import Marker
 from rivven.shards.transactional_records import ProducerEpoch, TransactionEnded
 from rivven.types import PartitionByName
@@ -86,7 +86,7 @@ class IdExpired(Struct, frozen=True):
     transactional_id: str
 
 
-class TransactionCommand(Command[Reply], frozen=True):
+class TransactionCommand[Reply](Command[Reply], frozen=True):
     """A command about one transactional id, which selects the shard."""
 
     transactional_id: str

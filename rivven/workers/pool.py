@@ -15,7 +15,7 @@ import os
 import sys
 from collections.abc import Callable, Hashable, Iterable
 from contextvars import Context
-from typing import Any, NamedTuple, TypeVar
+from typing import Any, NamedTuple
 
 from rivven.core.fair_queue import FairQueue
 from rivven.core.tasks import Tasks
@@ -85,9 +85,6 @@ _KEPT_ENVIRONMENT = (
     "PYTHONPYCACHEPREFIX",
 )
 """The only environment variables that a worker inherits, because the others may hold secrets."""
-
-
-T = TypeVar("T")
 
 
 def worker_environment(more: Iterable[str] = ()) -> dict[str, str]:
@@ -168,7 +165,7 @@ class WorkerPool:
             Context().run(self._tasks.spawn, self._serve(), f"worker {self._serving}")
         return await future
 
-    async def run_on_thread(self, function: Callable[[], T]) -> T:
+    async def run_on_thread[T](self, function: Callable[[], T]) -> T:
         """Run a function that rarely holds the interpreter lock on a thread of this process. It finishes even
         if the waiter is cancelled."""
         if self._closed:

@@ -14,12 +14,11 @@ import resource
 import threading
 from collections.abc import Callable
 from functools import partial
-from typing import Any, Protocol, TypeVar
+from typing import Any, Protocol
 
 from rivven.core.fair_queue import FairQueue
 from rivven.core.time_slices import time_slice_owner
 
-T = TypeVar("T")
 Job = Callable[[], None]
 
 _log = logging.getLogger("rivven.log")
@@ -185,7 +184,7 @@ def _run_job(worker: str, job: Job) -> None:
         _log.exception("a job of worker %s failed", worker)
 
 
-async def run_on_worker(threads: Threads, worker: Worker, function: Callable[[], T]) -> T:
+async def run_on_worker[T](threads: Threads, worker: Worker, function: Callable[[], T]) -> T:
     """Run a blocking function on a worker; its exception is raised here. It runs even if the waiter is
     cancelled."""
     future: asyncio.Future[T] = asyncio.get_running_loop().create_future()

@@ -6,7 +6,7 @@ import re
 from collections.abc import Callable, Mapping
 from datetime import UTC, datetime
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, TypeVar
+from typing import TYPE_CHECKING, Any
 
 import click
 
@@ -22,7 +22,6 @@ if TYPE_CHECKING:
     from rivven.rights.roles import FileRoles
     from rivven.types import AclBinding
 
-Command = TypeVar("Command", bound=Callable[..., Any])
 
 _MORE = re.compile(r"and \d+ more")
 _TEST_COLUMNS = ("test", "result", "expected", "actual", "reason")
@@ -38,7 +37,7 @@ _REPLAY_COLUMNS = (
 )
 
 
-def _candidate_options(command: Command) -> Command:
+def _candidate_options[Command: Callable[..., Any]](command: Command) -> Command:
     """Adds the options that name the candidate ACLs, roles and policies."""
     for name, kind, text in (
         ("--schema", "FILE", "A schema of your own for the policies."),

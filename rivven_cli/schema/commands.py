@@ -16,7 +16,6 @@ import click
 from rivven.text import visible
 from rivven_cli.exits import CommandFailed, Exit
 from rivven_cli.output import (
-    Command,
     confirm,
     dry_run_option,
     lift_option,
@@ -53,7 +52,7 @@ deleted_option = click.option("--deleted", is_flag=True, help="Include soft-dele
 reset_option = click.option("--reset", is_flag=True, help="Remove the setting, so that the default applies.")
 
 
-def _file_options(command: Command) -> Command:
+def _file_options[Command: Callable[..., Any]](command: Command) -> Command:
     options: list[Callable[[Command], Command]] = [
         click.argument("subject"),
         click.argument("file", type=click.Path(path_type=Path, dir_okay=False, allow_dash=True)),

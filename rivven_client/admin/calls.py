@@ -4,17 +4,13 @@ from __future__ import annotations
 
 from collections.abc import Callable, Coroutine, Iterable, Mapping
 from functools import partial, wraps
-from typing import Any, Concatenate, ParamSpec, TypeVar
+from typing import Any, Concatenate
 
 from rivven_client.admin.http import AdminApi
 from rivven_client.admin.rest import Delete
 from rivven_client.arguments import checked
 from rivven_client.connection import Connection
 from rivven_client.failures import FailureKind, NoQuorum, OutcomeUnknown, Unavailable
-
-Caller = TypeVar("Caller", bound="Calls")
-Given = ParamSpec("Given")
-Result = TypeVar("Result")
 
 Item = dict[str, Any]
 """One resource as the Admin API returns it; docs/reference/admin-api.md lists the fields."""
@@ -28,11 +24,11 @@ def as_items(answers: Iterable[Mapping[str, Any]]) -> list[Item]:
 class Calls:
     connection: Connection
 
-    def read(self, call: Callable[[], Result]) -> Result:
+    def read[Result](self, call: Callable[[], Result]) -> Result:
         """Runs a read-only call. Subclasses override this to add retries."""
         return call()
 
-    def change(self, call: Callable[[], Result]) -> Result:
+    def change[Result](self, call: Callable[[], Result]) -> Result:
         """Runs a call that changes the cluster. Subclasses override this to add a circuit breaker."""
         return call()
 
@@ -47,7 +43,7 @@ class Calls:
         return sorted(api.unheard)
 
 
-def reads(
+def reads[Caller: Calls, **Given, Result](
     method: Callable[Concatenate[Caller, Given], Result],
 ) -> Callable[Concatenate[Caller, Given], Result]:
     """Decorates a read-only call. It is safe to retry, so OutcomeUnknown becomes Unavailable."""
@@ -68,7 +64,7 @@ def reads(
     return call
 
 
-def changes(
+def changes[Caller: Calls, **Given, Result](
     method: Callable[Concatenate[Caller, Given], Result],
 ) -> Callable[Concatenate[Caller, Given], Result]:
     """Decorates a write. Losing a broker that had answered before raises OutcomeUnknown."""
@@ -93,7 +89,7 @@ def changes(
     return call
 
 
-def make_async(
+def make_async[Caller: Calls, **Given, Result](
     method: Callable[Concatenate[Caller, Given], Result],
 ) -> Callable[Concatenate[Any, Given], Coroutine[Any, Any, Result]]:
     """Makes an async version of a method of `self.blocking`. Its thread runs on after cancellation."""

@@ -11,7 +11,7 @@ import heapq
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from functools import partial
-from typing import TYPE_CHECKING, Any, TypeVar, cast
+from typing import TYPE_CHECKING, Any, cast
 
 from rivven_client.admin import rest
 from rivven_client.admin.http import OTHER_NODE_HINT, AdminApi
@@ -20,8 +20,6 @@ from rivven_client.failures import ClientFailed, FailureKind
 if TYPE_CHECKING:
     from rivven_shared.admin_answers import ClusterInfo, NodeInfo, NodeUrl, NodeUrls
 
-Key = TypeVar("Key")
-Answer = TypeVar("Answer")
 Item = dict[str, Any]
 
 DOWN_SECONDS = 5.0
@@ -95,7 +93,7 @@ class NodeFinder:
                 self._answered_at.setdefault(url, set()).add(found["node_id"])
         return failures
 
-    def ask(self, question: Callable[[int, AdminApi], Answer]) -> dict[int, Answer]:
+    def ask[Answer](self, question: Callable[[int, AdminApi], Answer]) -> dict[int, Answer]:
         """Asks all nodes in parallel. A failing node stays in `missing`. Raises ClientFailed if all fail."""
         answers, failures = call_in_parallel(
             {key: partial(question, key, api) for key, api in self.apis.items()}
@@ -125,7 +123,7 @@ def is_member(node: NodeInfo | NodeUrl) -> bool:
     return node["state"] != "replaced" and node.get("version") != ""
 
 
-def by_time(trails: Mapping[Key, Iterable[Item]], label: str | None) -> Iterator[Item]:
+def by_time[Key](trails: Mapping[Key, Iterable[Item]], label: str | None) -> Iterator[Item]:
     """Merges several audit logs by time.
 
     Each keeps its own order, even where its clock was set back. With a `label`, each event gets a field of
@@ -138,7 +136,7 @@ def by_time(trails: Mapping[Key, Iterable[Item]], label: str | None) -> Iterator
     return heapq.merge(*map(labelled_events, trails), key=lambda event: str(event.get("timestamp")))
 
 
-def call_in_parallel(
+def call_in_parallel[Key, Answer](
     asks: Mapping[Key, Callable[[], Answer]],
 ) -> tuple[dict[Key, Answer], dict[Key, ClientFailed]]:
     """Makes the calls in parallel, and returns their answers and their failures."""

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Mapping, Sequence
-from typing import TYPE_CHECKING, Any, TypeVar
+from typing import TYPE_CHECKING, Any
 
 from rivven_client.consumer.offset_ledger import Offsets
 from rivven_client.failures import FailureKind, Unavailable, from_kafka_error
@@ -12,7 +12,6 @@ from rivven_client.types import PartitionByName
 if TYPE_CHECKING:
     from confluent_kafka import Message, TopicPartition
 
-Result = TypeVar("Result")
 
 ANSWER_S_MAX = 15.0
 
@@ -30,7 +29,7 @@ _NO_COORDINATOR = frozenset(
 )
 
 
-def call_librdkafka(function: Callable[..., Result], *arguments: Any) -> Result:
+def call_librdkafka[Result](function: Callable[..., Result], *arguments: Any) -> Result:
     """Calls librdkafka, and raises its error as ClientFailed."""
     from confluent_kafka import KafkaException
 

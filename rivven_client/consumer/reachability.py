@@ -5,7 +5,7 @@ from __future__ import annotations
 import math
 import time
 from collections.abc import Callable, Sequence
-from typing import TYPE_CHECKING, TypeVar
+from typing import TYPE_CHECKING
 
 from rivven_client.connection import UNREACHABLE_AFTER_S, Connection
 from rivven_client.failures import (
@@ -18,8 +18,6 @@ from rivven_client.outages import ASK_S
 if TYPE_CHECKING:
     from confluent_kafka import Consumer
 
-
-Result = TypeVar("Result")
 
 ASK_S_MAX = 3.0
 PROBE_EVERY_S = 0.1
@@ -81,7 +79,7 @@ class ReachabilityCheck:
         except KafkaException:
             raise refusal from None
 
-    def call_with_retries(self, ask: Callable[[], Result]) -> Result:
+    def call_with_retries[Result](self, ask: Callable[[], Result]) -> Result:
         """Call the administration client with retries, because it waits only briefly for a broker."""
         while True:
             try:

@@ -8,7 +8,7 @@ from collections.abc import Callable, Iterator, Mapping
 from concurrent.futures import Future
 from contextlib import closing, contextmanager, suppress
 from functools import partial
-from typing import Any, TypeVar, cast
+from typing import Any, cast
 
 from rivven_client.admin.groups import group_settings
 from rivven_client.admin.own_rights import sees_group_settings, visible_settings
@@ -36,8 +36,6 @@ _SENDING_RESULTS = {
     "partitioner": "murmur2_random",  # That is where the broker looks for a cache's key.
     "message.max.bytes": CACHE_ENTRY_BYTES,
 }
-
-Result = TypeVar("Result")
 
 
 class _LazyProducer:
@@ -179,7 +177,9 @@ class BackendClients:
                 FailureKind.DENIED,
             )
 
-    def _ask(self, question: Callable[[Connection, str], Result], queue: str, timeout_s: float) -> Result:
+    def _ask[Result](
+        self, question: Callable[[Connection, str], Result], queue: str, timeout_s: float
+    ) -> Result:
         """Asks the broker about a queue, and waits out an outage that is shorter than `timeout_s`."""
         profile = profile_for(login_options(self.options))
 

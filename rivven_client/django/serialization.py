@@ -8,7 +8,7 @@ from __future__ import annotations
 import json
 from datetime import datetime
 from traceback import format_exception
-from typing import Annotated, Any, Literal, TypeVar
+from typing import Annotated, Any, Literal
 
 import msgspec
 from django.tasks import Task, TaskResult, TaskResultStatus
@@ -85,9 +85,6 @@ class StoredResult(msgspec.Struct, frozen=True, kw_only=True):
         return result
 
 
-Stored = TypeVar("Stored", TaskCall, StoredResult)
-
-
 def encode(stored: TaskCall | StoredResult) -> bytes:
     """Raises TypeError or ValueError for what JSON cannot hold.
 
@@ -110,7 +107,7 @@ def _to_json_value(value: object) -> object:
     raise TypeError(f"JSON cannot hold a {type(value).__name__}")
 
 
-def decode(content: bytes, kind: type[Stored]) -> Stored | None:
+def decode[Stored: (TaskCall, StoredResult)](content: bytes, kind: type[Stored]) -> Stored | None:
     """Returns None if the content is something else."""
     try:
         return msgspec.convert(json.loads(content), kind)

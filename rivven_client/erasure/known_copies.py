@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Collection, Iterator
 from contextlib import contextmanager
 from fnmatch import fnmatchcase
-from typing import TYPE_CHECKING, TypeVar
+from typing import TYPE_CHECKING
 
 from confluent_kafka import TopicCollection
 from confluent_kafka.admin import AclOperation, ConfigResource, ConfigSource
@@ -25,7 +25,6 @@ from rivven_shared.realms import data_realm
 if TYPE_CHECKING:
     from rivven_shared.admin_answers import EffectInfo
 
-Listed = TypeVar("Listed")
 
 _TRANSFORM_GROUP = "transform."
 """With a transform's name, it is the group that has the transform's position."""
@@ -94,7 +93,7 @@ class KnownCopies:
             return bool(is_whole) and not any(map(_may_hide_topics, rights["effects"]))
         return False
 
-    def _list(self, call: rest.GetAll[Listed], what: str, *, allowed: bool = True) -> list[Listed]:
+    def _list[Listed](self, call: rest.GetAll[Listed], what: str, *, allowed: bool = True) -> list[Listed]:
         with _ignore_denied():
             if allowed:
                 return list(call(admin_api(self._connection)))

@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Any
 from rivven_client.arguments import check, check_each, check_options
 from rivven_client.credentials import Login
 from rivven_client.failures import WrongArgument
-from rivven_client.records import LoadedRecord, Value
+from rivven_client.records import LoadedRecord
 
 if TYPE_CHECKING:
     from rivven_client.payloads import Payloads
@@ -18,7 +18,7 @@ CONCURRENCY_MAX = 1000
 _OWN_SETTINGS = ("group.id", "max.poll.records", "share.acknowledgement.mode")
 
 
-class Job(LoadedRecord[Value]):
+class Job[Value](LoadedRecord[Value]):
     """A record that a worker has taken."""
 
     value: Value

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import time
 from collections.abc import Callable
-from typing import TypeVar
 
 from rivven_client.connection import request_deadline
 from rivven_client.failures import ClientFailed, OutcomeUnknown, Unavailable
@@ -16,8 +15,6 @@ LONGEST_PAUSE_S = 0.5
 _RETRIABLE_CODES = ("THROTTLING_QUOTA_EXCEEDED", "HTTP_429", "HTTP_502")
 """The failures that end by themselves, whatever their class: a quota, a busy node, a proxy's lost node."""
 
-Result = TypeVar("Result")
-
 
 def is_retriable(error: BaseException) -> bool:
     """Whether a call that is safe to repeat may succeed later."""
@@ -26,7 +23,7 @@ def is_retriable(error: BaseException) -> bool:
     return isinstance(error, ClientFailed) and error.code in _RETRIABLE_CODES
 
 
-def retry_for(seconds: float, call: Callable[[], Result]) -> Result:
+def retry_for[Result](seconds: float, call: Callable[[], Result]) -> Result:
     """Repeats a call that is safe to repeat. All its attempts together may take `seconds`."""
     deadline = time.monotonic() + seconds
     pause_s = FIRST_PAUSE_S

@@ -16,7 +16,7 @@ import math
 import threading
 from collections.abc import Callable
 from dataclasses import dataclass
-from typing import Final, NamedTuple, TypeVar
+from typing import Final, NamedTuple
 
 from rivven_client.fork_and_exit import notice_fork, register_after_fork
 from rivven_shared.clock import Clock
@@ -34,9 +34,6 @@ class CheckedKey:
     """A cached key, with the monotonic time at which its last check ended."""
 
     checked_at: float
-
-
-Key = TypeVar("Key", bound=CheckedKey)
 
 
 class _RunningCheck(NamedTuple):
@@ -59,7 +56,7 @@ class KeyChecks:
         """Forgets the parent's checks, whose threads are gone. They would prevent all of the child's."""
         self._running = {}
 
-    def start_if_due(
+    def start_if_due[Key: CheckedKey](
         self, key: Key, check: Callable[[Key], None], due_at: float = math.inf
     ) -> threading.Thread | None:
         """Starts the key's check if its interval is over, or `due_at` has come.
@@ -77,7 +74,9 @@ class KeyChecks:
             return None
         return running.thread if running.is_awaited and now >= self._no_waiting_until else None
 
-    def check_before_use(self, key: Key, check: Callable[[Key], None], due_at: float = math.inf) -> None:
+    def check_before_use[Key: CheckedKey](
+        self, key: Key, check: Callable[[Key], None], due_at: float = math.inf
+    ) -> None:
         """Like `start_if_due`, but waits for the check where that is needed."""
         thread = self.start_if_due(key, check, due_at)
         if thread is None:
@@ -86,7 +85,9 @@ class KeyChecks:
         if thread.is_alive():
             self._no_waiting_until = self._clock.monotonic() + _NO_WAITING_SECONDS
 
-    def _start(self, key: Key, check: Callable[[Key], None], now: float) -> _RunningCheck | None:
+    def _start[Key: CheckedKey](
+        self, key: Key, check: Callable[[Key], None], now: float
+    ) -> _RunningCheck | None:
         """Returns None if Python starts no thread, as in an exit handler."""
         is_awaited = now - key.checked_at >= 2 * self._interval_secs
         thread = threading.Thread(target=self._run, args=(key, check), name="payload-key", daemon=True)
@@ -97,7 +98,7 @@ class KeyChecks:
         running = self._running[key] = _RunningCheck(thread, is_awaited)
         return running
 
-    def _run(self, key: Key, check: Callable[[Key], None]) -> None:
+    def _run[Key: CheckedKey](self, key: Key, check: Callable[[Key], None]) -> None:
         try:
             check(key)
         finally:

@@ -24,13 +24,13 @@ from datetime import timedelta
 from functools import partial
 from threading import get_ident
 from types import MethodType, TracebackType
-from typing import TYPE_CHECKING, Any, Generic, Self, Unpack, overload
+from typing import TYPE_CHECKING, Any, Self, Unpack, overload
 
 from rivven_client.arguments import check
 from rivven_client.client_thread import ClientWorker
 from rivven_client.failures import ClientFailed, FailureKind, Refused
 from rivven_client.fork_and_exit import notice_fork, register_after_fork
-from rivven_client.formats import BYTES, Format, Sendable
+from rivven_client.formats import BYTES, Format
 from rivven_client.producer.core import (
     ANY_PARTITION,
     NO_OPTIONS,
@@ -201,7 +201,7 @@ class _Producing:
                 waiter.set_result(None)
 
 
-class Producer(_Producing, Generic[Sendable]):
+class Producer[Sendable = Any](_Producing):
     """An asyncio producer whose sends can each be awaited. A `transactional_id` enables transactions."""
 
     @overload
@@ -373,7 +373,7 @@ class Producer(_Producing, Generic[Sendable]):
         await closing
 
 
-class PipelinedClient(_Producing, Generic[Sendable]):
+class PipelinedClient[Sendable = Any](_Producing):
     """A high-throughput asyncio producer with at most `in_flight` unacknowledged records.
 
     `submit` waits while the pipeline is full, and `drain` waits for all records. The next of these calls

@@ -15,14 +15,14 @@ from decimal import Decimal
 from itertools import accumulate, chain
 from operator import itemgetter
 from types import NoneType
-from typing import Any, TypeAlias
+from typing import Any
 
 import msgspec
 import pyarrow as pa
 from pyarrow import types
 
-Type: TypeAlias = pa.DataType
-Path: TypeAlias = tuple[str, ...]
+type Type = pa.DataType
+type Path = tuple[str, ...]
 """The path of names that leads to a field of a record.
 
 The first is the part of the record: key, value or headers.

@@ -7,9 +7,9 @@ import json
 import re
 from collections.abc import Iterator
 from copy import deepcopy
-from typing import Any, TypeAlias
+from typing import Any
 
-Node: TypeAlias = dict[str, Any]
+type Node = dict[str, Any]
 EQUALITY = re.compile(r"COMPARE_(NOT_?)?(EQUAL|IN|DISTINCT_FROM)")
 """Matches the kinds of the comparisons that need no order."""
 JSON_TEXT = ("->>", "json_extract_string", "json_extract_path_text")

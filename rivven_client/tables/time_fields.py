@@ -17,7 +17,7 @@ from __future__ import annotations
 import re
 import secrets
 from collections.abc import Iterable, Sequence
-from typing import Any, TypeAlias
+from typing import Any
 
 import pyarrow as pa
 
@@ -29,7 +29,7 @@ from rivven_client.tables.fields import TableField, fields_of
 from rivven_client.tables.syntax import literal, quoted
 from rivven_client.tables.topic import TopicTable
 
-Origins: TypeAlias = frozenset[str]
+type Origins = frozenset[str]
 """Where an expression's values come from: the labels of fields, OTHER_TIME and OTHER_TEXT."""
 NULL = '"NULL"'
 """The SQL type of a field that is always null."""

@@ -18,10 +18,8 @@ from concurrent.futures.process import BrokenProcessPool
 from contextlib import suppress
 from functools import partial
 from multiprocessing.process import BaseProcess
-from typing import Any, TypeVar, cast
+from typing import Any, cast
 from weakref import WeakKeyDictionary
-
-Result = TypeVar("Result")
 
 _RAISED_BY_THE_TASK = "This comes from the task itself, and not from Taskiq's pool."
 
@@ -35,7 +33,7 @@ class GuardedPool(Executor):
     def __init__(self, pool: Executor | None) -> None:
         self.pool = pool
 
-    def submit(self, function: Callable[..., Result], /, *args: Any, **kwargs: Any) -> Future[Result]:
+    def submit[Result](self, function: Callable[..., Result], /, *args: Any, **kwargs: Any) -> Future[Result]:
         call = partial(function, *args, **kwargs)
         if self.pool is None:
             # Taskiq's `run_in_executor` takes the loop's own kind of future too. An asyncio task in between
@@ -61,7 +59,7 @@ class WatchedPool(GuardedPool):
     def is_broken(self) -> bool:
         return self._has_failed_a_call or any(each.exitcode not in (None, 0) for each in self._processes)
 
-    def submit(self, function: Callable[..., Result], /, *args: Any, **kwargs: Any) -> Future[Result]:
+    def submit[Result](self, function: Callable[..., Result], /, *args: Any, **kwargs: Any) -> Future[Result]:
         # Since Python 3.12, a broken pool's `submit` blocks until all its processes have ended.
         if self.is_broken:
             raise BrokenProcessPool("a process of Taskiq's pool has died")
@@ -106,7 +104,7 @@ class WatchedPool(GuardedPool):
             self._has_failed_a_call = True
 
 
-def _call(function: Callable[[], Result]) -> Result:
+def _call[Result](function: Callable[[], Result]) -> Result:
     """Runs a task in the pool's thread or process."""
     try:
         return function()

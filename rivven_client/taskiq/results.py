@@ -7,7 +7,7 @@ import logging
 from collections.abc import Awaitable, Callable, Sequence
 from contextlib import nullcontext
 from functools import partial
-from typing import Any, TypeVar
+from typing import Any
 
 from rivven_client.cache_client import Cache
 from rivven_client.failures import ClientFailed, FailureKind, Refused
@@ -30,7 +30,6 @@ Together they outlast a change of leader.
 SAVING_PAUSES_S = (*PAUSES_S, *[8] * 13)
 """The pauses between attempts to store a result: two minutes, because giving up makes the task run again."""
 
-Answer = TypeVar("Answer")
 
 _log = logging.getLogger("rivven_client")
 
@@ -101,7 +100,7 @@ class CachedResults(taskiq.AsyncResultBackend[Any]):
         content = await self._call_cache(lambda cache: cache.get(key))
         return None if content is None else self._broker.serializer.loadb(content)
 
-    async def _call_cache(
+    async def _call_cache[Answer](
         self, call: Callable[[Cache[bytes]], Awaitable[Answer]], pauses_s: Sequence[float] = PAUSES_S
     ) -> Answer:
         if self._name is None:

@@ -20,7 +20,7 @@ from contextlib import closing
 from functools import partial
 from threading import Event
 from time import time_ns
-from typing import Any, NamedTuple, TypeVar
+from typing import Any, NamedTuple
 
 import orjson
 from psycopg2.errors import LockNotAvailable
@@ -35,8 +35,6 @@ from rivven_connect.postgres.source_table import SourceTable
 from rivven_connect.postgres.status import SnapshotProgress, SourceStatus
 from rivven_connect.postgres.stream import StreamEnded
 from rivven_connect.postgres.writer import TableWriter
-
-Result = TypeVar("Result")
 
 _IS_TOKEN = f"cast(key as text) glob '{26 * '[A-Z2-7]'}'"
 """Matches a key that the broker has replaced. The source's own keys are JSON objects."""
@@ -67,7 +65,7 @@ class Waiting:
     def __init__(self, catalog: Database, status: SourceStatus, stop: Event) -> None:
         self._catalog, self._status, self._stop = catalog, status, stop
 
-    def run(self, purpose: str, database: Database, statement: Callable[[], Result]) -> Result:
+    def run[Result](self, purpose: str, database: Database, statement: Callable[[], Result]) -> Result:
         """Runs `statement` on a thread. It must use `database`, which must not be the catalog connection."""
         pid = database.connection.get_backend_pid()
         with ThreadPoolExecutor(1) as pool:

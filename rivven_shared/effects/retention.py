@@ -9,12 +9,10 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass
-from typing import Final, TypeVar
+from typing import Final
 
 from rivven_shared.effects.effect import Effect, format_count
 from rivven_shared.effects.jobs import JobQuery
-
-_Partition = TypeVar("_Partition")
 
 Settings = Mapping[str, str | None]
 """A topic's effective settings. None stands for an unknown default, which may be any value."""
@@ -156,7 +154,7 @@ class RetentionChange:
         return Effect(self.topic, kind, records, f"the topic {self.topic} {what}, because {reasons}")
 
 
-def count_records_before(held: Mapping[_Partition, range], firsts: Mapping[_Partition, int]) -> int:
+def count_records_before[Partition](held: Mapping[Partition, range], firsts: Mapping[Partition, int]) -> int:
     """Counts the offsets in `held` that lie before those in `firsts`. Without one, all of them count."""
     total = 0
     for partition, offsets in held.items():

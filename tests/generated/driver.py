@@ -14,12 +14,10 @@ from abc import ABC, abstractmethod
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import AbstractContextManager, contextmanager
 from random import Random
-from typing import TypeVar
 
 from hypothesis import HealthCheck, Phase, given, settings
 from hypothesis import strategies as st
 
-_Item = TypeVar("_Item")
 _NUMBERS = 1 << 32
 _LENGTHS_MAX = 10
 """How many times its usual length a history may have before it counts as incomplete."""
@@ -62,7 +60,7 @@ class Scenario(ABC):
         """Adds to the history. Call it before acting, so that the history has an action that fails."""
         self.history.append(f"      {text}")
 
-    def pick(self, items: Iterable[_Item]) -> _Item:
+    def pick[Item](self, items: Iterable[Item]) -> Item:
         """One of the items. Without any, another step is taken."""
         # The order of a set differs between processes.
         ordered = sorted(items) if isinstance(items, set | frozenset) else list(items)

@@ -22,9 +22,7 @@ A field is `NotRequired` if the document lets a route leave it out, or if the la
 
 from __future__ import annotations
 
-from typing import Any, Generic, Literal, NotRequired, TypedDict, TypeVar
-
-Item = TypeVar("Item")
+from typing import Any, Literal, NotRequired, TypedDict
 '''
 
 _SCALARS = {"string": "str", "integer": "int", "number": "float", "boolean": "bool", "null": "None"}
@@ -80,10 +78,10 @@ def _key(reference: Schema) -> str:
 def _class_text(name: str, model: Schema, released: Collection[str] | None) -> str:
     """A model that is new as a whole comes only from new brokers, which send all its required fields."""
     types = {field: _type_text(schema) for field, schema in model["properties"].items()}
-    bases = "TypedDict"
+    parameters = ""
     if name == LISTING:
         types["items"] = "list[Item]"
-        bases = "TypedDict, Generic[Item]"
+        parameters = "[Item]"
     required = set(model.get("required", ()))
     if released is not None:
         required &= set(released)
@@ -91,7 +89,7 @@ def _class_text(name: str, model: Schema, released: Collection[str] | None) -> s
         f"    {field}: {text}\n" if field in required else f"    {field}: NotRequired[{text}]\n"
         for field, text in types.items()
     ]
-    return f"class {name}({bases}):\n{''.join(lines)}"
+    return f"class {name}{parameters}(TypedDict):\n{''.join(lines)}"
 
 
 def _type_text(schema: Schema) -> str:

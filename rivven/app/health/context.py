@@ -5,7 +5,6 @@ from __future__ import annotations
 import asyncio
 from collections.abc import AsyncIterator
 from dataclasses import dataclass, replace
-from typing import TypeVar
 
 from msgspec import structs
 
@@ -22,8 +21,6 @@ from rivven.rights.authorizer import Subject
 from rivven.rights.authorizer_chain import AuthorizerChain
 from rivven.rights.request_access import Access
 from rivven.types import CLUSTER_NAME, Operation, Principal, ResourceType
-
-_Feature = TypeVar("_Feature")
 
 _NODE = Principal("Node", "health-checks")
 """Stands for the reader in a regular run. It has rights only in that run's own `Access`."""
@@ -57,7 +54,7 @@ class CheckContext:
         self._features = parts.features
         self._ends_at = ends_at
 
-    def feature(self, kind: type[_Feature]) -> _Feature:
+    def feature[Feature](self, kind: type[Feature]) -> Feature:
         """Returns a feature's object, such as the `DataRulesFeature`."""
         return next(each for each in vars(self._features).values() if isinstance(each, kind))
 

@@ -10,16 +10,13 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Awaitable, Callable, Hashable
-from typing import Generic, TypeVar
 from weakref import WeakValueDictionary
 
 from rivven.clock import Clock
 from rivven.core.tasks import Tasks
 
-_Result = TypeVar("_Result")
 
-
-class Turns(Generic[_Result]):
+class Turns[Result]:
     """The queue of one costly check, on the event loop."""
 
     def __init__(self, clock: Clock, tasks: Tasks) -> None:
@@ -27,12 +24,12 @@ class Turns(Generic[_Result]):
         self._tasks = tasks
         self._running = asyncio.Lock()
         self._places: WeakValueDictionary[str, asyncio.Lock] = WeakValueDictionary()
-        self._waiting: dict[Hashable, asyncio.Task[_Result | None]] = {}
+        self._waiting: dict[Hashable, asyncio.Task[Result | None]] = {}
         self._rests_until = 0.0
 
     async def take(
-        self, tenant: str, reader: Hashable, seconds: float, run: Callable[[], Awaitable[_Result]]
-    ) -> _Result | None:
+        self, tenant: str, reader: Hashable, seconds: float, run: Callable[[], Awaitable[Result]]
+    ) -> Result | None:
         """Returns the result of a run that begins after this call, or None if none begins in `seconds`."""
         if reader not in self._waiting:
             queued = self._run_in_turn(tenant, reader, seconds, run)
@@ -40,8 +37,8 @@ class Turns(Generic[_Result]):
         return await asyncio.shield(self._waiting[reader])
 
     async def _run_in_turn(
-        self, tenant: str, reader: Hashable, seconds: float, run: Callable[[], Awaitable[_Result]]
-    ) -> _Result | None:
+        self, tenant: str, reader: Hashable, seconds: float, run: Callable[[], Awaitable[Result]]
+    ) -> Result | None:
         place = self._places.setdefault(tenant, asyncio.Lock())
         try:
             async with asyncio.timeout(seconds) as patience, place, self._running:
@@ -53,7 +50,7 @@ class Turns(Generic[_Result]):
             del self._waiting[reader]
             return None
 
-    async def _run_and_rest(self, run: Callable[[], Awaitable[_Result]]) -> _Result:
+    async def _run_and_rest(self, run: Callable[[], Awaitable[Result]]) -> Result:
         began = self._clock.monotonic()
         result = await run()
         ended = self._clock.monotonic()

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Iterator
 from itertools import chain
-from typing import Any, ClassVar, Protocol, TypeVar
+from typing import Any, ClassVar, Protocol
 
 from msgspec import Struct, convert, to_builtins
 
@@ -71,9 +71,6 @@ class Family(Protocol):
         ...
 
 
-F = TypeVar("F", bound=Family)
-
-
 class Image:
     """The metadata image as a command's decision may read it: the state of every kind of metadata, and the
     configuration of this node.
@@ -94,7 +91,7 @@ class Image:
             codec.event: family for family in self._families.values() for codec in family.codecs
         }
 
-    def of(self, family: type[F]) -> F:
+    def of[F: Family](self, family: type[F]) -> F:
         """Returns this image's instance of a `Family`, the class that holds one kind of metadata."""
         part = self._families[family]
         assert isinstance(part, family)

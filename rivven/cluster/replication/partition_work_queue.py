@@ -6,7 +6,6 @@ import asyncio
 import logging
 from collections.abc import Awaitable, Callable
 from itertools import islice
-from typing import Generic, TypeVar
 
 from rivven.errors import RivvenError
 
@@ -14,11 +13,10 @@ ITEMS_PER_STEP = 500
 """The batch size limit: the controller decides a whole batch in one iteration of its event loop."""
 RETRY_SECONDS = 0.2
 
-T = TypeVar("T")
 _log = logging.getLogger("rivven.replication")
 
 
-class Backlog(Generic[T]):
+class Backlog[T]:
     """A deduplicating queue that calls `work` with batches. Items added during a call go into the next."""
 
     def __init__(self, work: Callable[[list[T]], Awaitable[None]]) -> None:

@@ -4,14 +4,11 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Awaitable, Callable
-from typing import Generic, TypeVar
 
 from rivven.clock import Clock
 
-T = TypeVar("T")
 
-
-class SharedRuns(Generic[T]):
+class SharedRuns[T]:
     """Does one run of `work` at a time, for all callers that arrived before that run began.
 
     A run belongs to the caller that began it. If it fails or is cancelled, the next caller begins another.

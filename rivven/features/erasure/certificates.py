@@ -11,7 +11,7 @@ from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from functools import partial
 from hashlib import sha256
-from typing import Any, TypeVar
+from typing import Any
 
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 from cryptography.hazmat.primitives.serialization import Encoding, PublicFormat
@@ -25,8 +25,6 @@ from rivven.log.erasure import record_list
 from rivven.protocol.namespaces import realm_of, strip_namespace_prefix
 from rivven.workers.threads import run_on_worker
 from rivven_shared.erasure_caveats import OrderCaveats
-
-T = TypeVar("T")
 
 DIRECTORY_NAME = "erasures"
 
@@ -200,6 +198,6 @@ class CertificateStore:
     async def _signing_key(self) -> Ed25519PrivateKey:
         return Ed25519PrivateKey.from_private_bytes(await self._seed())
 
-    async def _run_in_thread(self, job: Callable[[], T]) -> T:
+    async def _run_in_thread[T](self, job: Callable[[], T]) -> T:
         """Runs a blocking job on a thread."""
         return await run_on_worker(self._context.threads, self._context.readers, job)

@@ -5,7 +5,7 @@ from __future__ import annotations
 import logging
 import re
 from collections.abc import Mapping, Sequence
-from typing import Any, TypeVar, cast
+from typing import Any, cast
 
 from msgspec import MsgspecError, ValidationError, json
 
@@ -25,7 +25,6 @@ from rivven.features.registry.caller_view import RegistryView
 from rivven.features.registry.imported_schemas import IMPORTED
 from rivven.http.admin.problem_details import Problem
 from rivven.http.admin.routes import AdminRequest, missing_right_problem
-from rivven.machine.command import Reply
 from rivven.rules.weakened_masks import SchemaVerdict, describe_lifting
 from rivven.text import visible
 from rivven.types import CLUSTER_NAME, Operation, ResourceType
@@ -41,8 +40,6 @@ NOT_PERMITTED = 42205
 _log = logging.getLogger("rivven.rules")
 
 _NUMBER = re.compile(r"-?[0-9]{1,10}")
-
-T = TypeVar("T")
 
 
 class RegistryRequest(RegistryView):
@@ -64,7 +61,7 @@ class RegistryRequest(RegistryView):
         self.authorized_for: str | None = None
         """The subject for which the audit trail already has this request's permission."""
 
-    async def submit(self, command: RegistryCommand[Reply]) -> Reply:
+    async def submit[Reply](self, command: RegistryCommand[Reply]) -> Reply:
         """Makes a change, unless the review of data rules or the registry refuses it."""
         verdict = await self.review(command)
         if verdict.lifted:
@@ -101,7 +98,7 @@ class RegistryRequest(RegistryView):
     def flag(self, *names: str) -> bool:
         return any(self.text(name).lower() in ("true", "1") for name in names)
 
-    def page(self, items: Sequence[T]) -> Sequence[T]:
+    def page[T](self, items: Sequence[T]) -> Sequence[T]:
         offset, limit = parse_number(self.text("offset") or "0"), parse_number(self.text("limit") or "-1")
         if offset is None or limit is None:
             raise RegistryRefusal(400, "The parameters offset and limit must be integers")
@@ -120,7 +117,7 @@ class RegistryRequest(RegistryView):
             )
         return number
 
-    def document(self, shape: type[T], code: int) -> T:
+    def document[T](self, shape: type[T], code: int) -> T:
         """Decodes the JSON body, ignoring unknown members. A wrong shape raises the error `code`."""
         try:
             return json.decode(self.body or b"null", type=shape, strict=False)

@@ -14,7 +14,7 @@ from binascii import a2b_base64
 from codecs import BOM_UTF8
 from collections.abc import Callable
 from itertools import accumulate
-from typing import Annotated, Any, Generic, TypeVar
+from typing import Annotated, Any
 
 import msgspec
 from msgspec import UNSET, Meta, Raw, Struct, UnsetType
@@ -37,24 +37,22 @@ Posted = tuple[bytes | None, bytes | None, int | None, int | None, bytes]
 
 NO_HEADERS = encode_headers(())
 
-_Payload = TypeVar("_Payload")
-
 
 class _Header(Struct, forbid_unknown_fields=True, gc=False):
     key: str
     value: str | UnsetType | None = UNSET
 
 
-class _Record(Struct, Generic[_Payload], forbid_unknown_fields=True, gc=False):
-    key: _Payload | UnsetType = UNSET
-    value: _Payload | UnsetType = UNSET
+class _Record[Payload](Struct, forbid_unknown_fields=True, gc=False):
+    key: Payload | UnsetType = UNSET
+    value: Payload | UnsetType = UNSET
     partition: Annotated[int, Meta(ge=0)] | UnsetType | None = UNSET
     timestamp: Annotated[int, Meta(ge=0, le=INT64_MAX)] | UnsetType | None = UNSET
     headers: list[_Header] | UnsetType | None = UNSET
 
 
-class _Envelope(Struct, Generic[_Payload], forbid_unknown_fields=True):
-    records: list[_Record[_Payload]]
+class _Envelope[Payload](Struct, forbid_unknown_fields=True):
+    records: list[_Record[Payload]]
     # Clients with one class for all formats send these empty.
     key_schema: str | UnsetType | None = UNSET
     value_schema: str | UnsetType | None = UNSET

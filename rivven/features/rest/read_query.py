@@ -6,7 +6,7 @@ import re
 from collections.abc import Callable, Mapping
 from contextlib import suppress
 from functools import partial
-from typing import NamedTuple, TypeVar
+from typing import NamedTuple
 
 from rivven.api.offsets import EARLIEST, LATEST
 from rivven.config.settings import INT_MAX
@@ -14,8 +14,6 @@ from rivven.config.timestamps import check_milliseconds, parse_timestamp
 from rivven.features.rest.cursor import Cursor, decode_cursor
 from rivven.features.rest.errors import BAD_PAYLOAD, refusal
 from rivven.records.record import INT64_MAX
-
-T = TypeVar("T")
 
 DEFAULT_LIMIT = 500
 
@@ -52,7 +50,7 @@ def parse_read_query(query: Mapping[str, bytes], now_ms: int) -> ReadQuery:
     if "offset" in query and "partition" not in query:
         raise refusal(BAD_PAYLOAD, "query.offset: it needs partition")
 
-    def parsed(name: str, parse: Callable[[str], T], default: T) -> T:
+    def parsed[T](name: str, parse: Callable[[str], T], default: T) -> T:
         try:
             return parse(query[name].decode(errors="replace")) if name in query else default
         except (ValueError, OverflowError) as error:

@@ -26,7 +26,7 @@ from rivven.errors import ErrorCode
 from rivven.features.tenants.exchanged_tokens import tenant_claimed_by
 from rivven.identity.authentication_setup import Authentication
 from rivven.identity.authenticator import Authenticated, Credential, Deferred, Rejected, Step
-from rivven.identity.authenticator_services import AuthenticationServices, Result
+from rivven.identity.authenticator_services import AuthenticationServices
 from rivven.identity.bearer import OWN_PREFIX, BearerAuthentication
 from rivven.identity.certificates import CertificateAuthentication
 from rivven.identity.decoy_credentials import VerifierShape, shown_name
@@ -275,7 +275,7 @@ class _Passwords:
             problem = f"there is no such tenant (unknown user {choice.shown(user)})"
         return step if problem is None or step.code is ErrorCode.REQUEST_TIMED_OUT else Rejected(problem)
 
-    def work(self, derivation: Callable[[], Result]) -> Awaitable[Result]:
+    def work[Result](self, derivation: Callable[[], Result]) -> Awaitable[Result]:
         return self._choice.known.root.passwords.work(derivation)
 
 

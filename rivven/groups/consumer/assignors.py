@@ -13,16 +13,15 @@ from __future__ import annotations
 from collections import defaultdict
 from collections.abc import Generator, Mapping, Sequence
 from heapq import heapify, heappop, heapreplace
-from typing import NamedTuple, TypeVar
+from typing import NamedTuple
 from uuid import UUID
 
 from rivven.groups.commands import Partitions
 
-T = TypeVar("T")
-Steps = Generator[None, None, T]
+type Steps[T] = Generator[None, None, T]
 
 
-def run_to_completion(steps: Steps[T]) -> T:
+def run_to_completion[T](steps: Steps[T]) -> T:
     """Run a generator of steps to its end without pausing, and return its result."""
     while True:
         try:

@@ -9,7 +9,6 @@ from __future__ import annotations
 
 import heapq
 from collections.abc import Callable, Iterable
-from typing import Generic, TypeVar
 
 from pydantic import BaseModel, ConfigDict, Field
 
@@ -22,9 +21,6 @@ Limit (Admin API): items of one page. Refusal: 422.
 
 KEY_LENGTH_MAX = 1_024
 
-Item = TypeVar("Item", bound=BaseModel)
-Source = TypeVar("Source")
-
 
 class PageQuery(BaseModel):
     """The query parameters of a list. Unknown ones are refused."""
@@ -35,7 +31,7 @@ class PageQuery(BaseModel):
     after: str = Field(default="", max_length=KEY_LENGTH_MAX, description="The `next` of the page before.")
 
 
-class Listing(BaseModel, Generic[Item]):
+class Listing[Item: BaseModel](BaseModel):
     """One page of a list."""
 
     items: list[Item]
@@ -49,7 +45,7 @@ class Listing(BaseModel, Generic[Item]):
     )
 
 
-def page(
+def page[Source, Item: BaseModel](
     sources: Iterable[Source], key: Callable[[Source], str], show: Callable[[Source], Item], query: PageQuery
 ) -> Listing[Item]:
     """Returns the page of `sources` that `query` asks for.

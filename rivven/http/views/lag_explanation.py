@@ -24,7 +24,7 @@ from typing import Any, Final, get_args
 from rivven.api.access_denials import KEPT_SECONDS, Denial
 from rivven.api.name_filters import visible_names
 from rivven.audit.events import principal_text
-from rivven.cluster.questions import Answer, Question
+from rivven.cluster.questions import Question
 from rivven.core.time_slices import current_time_slice, iterate_with_pauses
 from rivven.errors import RivvenError
 from rivven.groups.lag_evidence import GroupEvidence, Position
@@ -287,7 +287,7 @@ class LagExplanation:
     def _answering_nodes(self) -> list[int]:
         return [node for node in self._services.questions.all_nodes() if node not in self._silent]
 
-    async def _ask(self, question: Question[Answer], nodes: list[int]) -> dict[int, Answer]:
+    async def _ask[Answer](self, question: Question[Answer], nodes: list[int]) -> dict[int, Answer]:
         """Returns the nodes' answers, and notes which have given none."""
         replies = await self._services.questions.ask_all(question, nodes)
         self._silent.update(replies.missing)

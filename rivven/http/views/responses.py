@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Mapping
 from operator import itemgetter
-from typing import Annotated, Any, TypeVar
+from typing import Annotated, Any
 
 from msgspec import json
 from pydantic import Field
@@ -18,7 +18,6 @@ ROWS_MAX = 100
 TEXT_LENGTH_MAX = 1_024
 INT64_MAX = 2**63 - 1
 
-T = TypeVar("T")
 
 Name = Annotated[str, Field(max_length=TEXT_LENGTH_MAX)]
 Number = Annotated[int, Field(ge=0, le=INT64_MAX)]
@@ -43,7 +42,7 @@ def answer(**members: Any) -> Raw:
     return Raw(json.encode(members))
 
 
-async def paginate(
+async def paginate[T](
     items: Iterable[T], key: Callable[[T], str], query: ListQuery
 ) -> tuple[list[T], dict[str, Any]]:
     """Returns the items of one page of a list, and the response's fields `total` and `next`. It yields to the
@@ -60,7 +59,7 @@ async def paginate(
     return [item for _, item in first[: query.limit]], {"total": total, "next": following}
 
 
-async def filter_by_text(items: Iterable[T], key: Callable[[T], str], query: ListQuery) -> list[T]:
+async def filter_by_text[T](items: Iterable[T], key: Callable[[T], str], query: ListQuery) -> list[T]:
     """Returns all items whose key contains the query's text, ignoring case."""
     text = query.text.lower()
     return [
@@ -71,7 +70,7 @@ async def filter_by_text(items: Iterable[T], key: Callable[[T], str], query: Lis
     ]
 
 
-async def paginate_by_value(
+async def paginate_by_value[T](
     figures: Mapping[T, float | None], query: SortedQuery
 ) -> tuple[list[T], dict[str, Any]]:
     """Like `paginate`, but sorted by a numeric column, unknown values last.

@@ -22,7 +22,7 @@ import math
 from collections import Counter, OrderedDict
 from collections.abc import Awaitable, Callable, Sequence
 from dataclasses import replace
-from typing import NamedTuple, TypeVar
+from typing import NamedTuple
 from weakref import WeakValueDictionary
 
 from rivven.clock import Clock
@@ -75,9 +75,6 @@ _REFUSED_BEFORE = Refused(
 _UNANSWERED_BEFORE = Unavailable(
     f"it is not asked: it gave no answer for this password in the last {REFUSAL_SECS // 60} minutes"
 )
-
-Key = TypeVar("Key")
-Value = TypeVar("Value")
 
 
 class Standing(NamedTuple):
@@ -487,7 +484,7 @@ class ProviderLogins:
         return self._names.login_problem(credential.id, present)
 
 
-def _remember(kept: OrderedDict[Key, Value], key: Key, value: Value, extra_room: int = 0) -> None:
+def _remember[Key, Value](kept: OrderedDict[Key, Value], key: Key, value: Value, extra_room: int = 0) -> None:
     kept[key] = value
     kept.move_to_end(key)
     while len(kept) > REMEMBERED + extra_room:

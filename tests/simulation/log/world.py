@@ -8,7 +8,7 @@ import errno
 import random
 from collections.abc import Coroutine
 from contextlib import suppress
-from typing import Any, TypeVar
+from typing import Any
 from uuid import UUID
 
 from rivven.config.topic_settings import TopicConfig
@@ -27,7 +27,6 @@ from tests.unit.clock import ManualClock
 from tests.unit.log.harness import checker_of, only_replica
 from tests.unit.log.passing import append_generally, append_in_a_pass
 
-T = TypeVar("T")
 TOPIC = UUID("0a0b0c0d-0000-4000-8000-000000000001")
 ROOT = "/data"
 PRODUCERS = (7, 8)
@@ -115,7 +114,7 @@ class World:
 
     # -- driving ---------------------------------------------------------------------------------------------
 
-    def run(self, coroutine: Coroutine[Any, Any, T], steps_max: int = 100_000) -> T:
+    def run[T](self, coroutine: Coroutine[Any, Any, T], steps_max: int = 100_000) -> T:
         """Drive the loop and the threads until the coroutine ends."""
         task = self.loop.create_task(coroutine)
         for _ in range(steps_max):

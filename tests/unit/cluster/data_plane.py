@@ -9,7 +9,7 @@ import asyncio
 from collections.abc import Coroutine, Mapping
 from dataclasses import dataclass, field
 from types import MappingProxyType
-from typing import Any, TypeVar
+from typing import Any
 from uuid import UUID, uuid4
 
 from rivven.cluster.metadata.partition_state import PartitionRow
@@ -22,7 +22,6 @@ from rivven.testing.files import CrashFiles
 from rivven.testing.threads import StepThreads
 from tests.unit.clock import ManualClock
 
-T = TypeVar("T")
 NOW_MS = 1_800_000_000_000
 
 
@@ -83,7 +82,7 @@ class DataPlane:
         read = await self.run(partition.read_from(0, 1 << 20))
         return [header.record_count for _, header in iterate_batches(b"".join(read.buffers))]
 
-    async def run(self, work: Coroutine[Any, Any, T]) -> T:
+    async def run[T](self, work: Coroutine[Any, Any, T]) -> T:
         """Await something that needs the threads."""
         task = asyncio.ensure_future(work)
         # The last turns take real time, because data rules are prepared on a real thread.

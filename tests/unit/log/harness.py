@@ -6,7 +6,7 @@ import asyncio
 import marshal
 from collections.abc import Awaitable, Callable, Coroutine, Iterator
 from contextlib import contextmanager, suppress
-from typing import Any, TypeVar
+from typing import Any
 from uuid import UUID
 
 from rivven.config.topic_settings import TopicConfig
@@ -26,7 +26,6 @@ from rivven.testing.files import CrashFiles, PowerCut
 from rivven.testing.threads import StepThreads
 from tests.unit.clock import ManualClock
 
-T = TypeVar("T")
 TOPIC = UUID("11111111-2222-4333-8444-555555555555")
 ROOT = "/data"
 DIRECTORY = f"{ROOT}/partitions/{TOPIC}-0"
@@ -142,7 +141,7 @@ class Broker:
     def open(self, partition: int, topic_id: UUID = TOPIC) -> PartitionLog:
         return only_replica(self.run(self.directory.open_partition(topic_id, partition, self.config)))
 
-    def run(self, coroutine: Coroutine[Any, Any, T]) -> T:
+    def run[T](self, coroutine: Coroutine[Any, Any, T]) -> T:
         """Drive loop and threads until the coroutine ends."""
         task = self.loop.create_task(coroutine)
         for _ in range(10_000):

@@ -9,7 +9,6 @@ import time
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
-from typing import TypeVar
 
 import pytest
 
@@ -18,12 +17,11 @@ from rivven.tls.dev_pki import ensure_dev_pki
 from tests.shipped.tls_engines import BOTH, transport_of
 from tests.unit.server.tls_records import DATA, Client12, Client13
 
-Made = TypeVar("Made", Client12, Client13)
-Meet = Callable[[type[Made]], tuple[TlsTransport, Made]]
+type Meet[Made: (Client12, Client13)] = Callable[[type[Made]], tuple[TlsTransport, Made]]
 
 
 @pytest.fixture(params=BOTH)
-def meet(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[Meet[Made]]:
+def meet[Made: (Client12, Client13)](request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[Meet[Made]]:
     """A server's transport and a client that does as it likes, after their handshake."""
     ensure_dev_pki(tmp_path, int(time.time() * 1000))
     left, right = socket.socketpair()

@@ -10,7 +10,7 @@ from uuid import UUID
 
 from msgspec import Struct
 
-from rivven.machine.command import Command, Reply
+from rivven.machine.command import Command
 
 READWRITE, READONLY, READONLY_OVERRIDE, IMPORT = MODES = (
     "READWRITE",
@@ -101,7 +101,7 @@ class SubjectSettings(Struct, frozen=True, omit_defaults=True):
     mode: str = ""
 
 
-class RegistryCommand(Command[tuple[int, Reply | str]], frozen=True):
+class RegistryCommand[Reply](Command[tuple[int, Reply | str]], frozen=True):
     """A command whose reply is 0 and the value in brackets, or the registry's error code and a message."""
 
 

@@ -26,7 +26,7 @@ from rivven.cluster.metadata.tenants.realms import (
     Tenant,
 )
 from rivven.errors import ErrorCode, RivvenError
-from rivven.machine.command import Command, Reply
+from rivven.machine.command import Command
 
 Listener = Callable[[tuple[Any, ...]], None]
 
@@ -89,7 +89,7 @@ class RealmMetadata(MetadataService):
     async def next_producer_id(self) -> int:
         return await self.root.next_producer_id()
 
-    async def dry_run(self, command: Command[Reply], now_ms: int) -> Reply:
+    async def dry_run[Reply](self, command: Command[Reply], now_ms: int) -> Reply:
         wrapped: Command[Reply] = self._wrap_for_root(command)
         return await self.root.dry_run(wrapped, now_ms)
 

@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import AsyncIterator
-from typing import Any, TypeVar
+from typing import Any
 
 from msgspec import Struct, msgpack
 
@@ -21,8 +21,6 @@ from rivven.config.audit import AUDIT_TOPIC
 from rivven.errors import ErrorCode, NotLeaderOrFollower, RivvenError, UnknownTopicOrPartition
 from rivven.protocol.namespaces import prefix_of, strip_namespace_prefix
 from rivven.records.batch import iterate_batches, read_records
-
-T = TypeVar("T")
 
 CALL_SECONDS = 8.0
 CLOCKS_APART_MS = 300_000
@@ -113,7 +111,7 @@ class TenantAuditTopics:
                 yield line
             end = start
 
-    async def _send_to_leader(self, request: AppendLines | ReadLines, kind: type[T]) -> T:
+    async def _send_to_leader[T](self, request: AppendLines | ReadLines, kind: type[T]) -> T:
         topic = self._metadata.image.topics.get(request.topic)
         leader = topic.rows[0].leader if topic is not None and topic.rows else self._metadata.node_id
         if leader == self._metadata.node_id:

@@ -9,7 +9,7 @@ import asyncio
 from collections.abc import Callable
 from functools import partial
 from hashlib import sha256
-from typing import TYPE_CHECKING, TypeVar
+from typing import TYPE_CHECKING
 
 from pydantic import Field
 
@@ -38,7 +38,6 @@ ATTEMPTS = 8
 """The most attempts of an RBAC change while concurrent changes through other nodes invalidate its check."""
 
 _ALTER = Action(Operation.ALTER, ResourceType.CLUSTER, CLUSTER_NAME)
-_Parsed = TypeVar("_Parsed")
 
 
 class TenantPolicy(Input):
@@ -128,9 +127,9 @@ class RbacRoutes:
                         raise
                 await asyncio.sleep(0.02 * attempt)  # This node may not have the other change yet.
 
-    def _decide_and_audit(
-        self, call: AdminRequest, right: Operation, ask: Callable[[TenantRules], _Parsed]
-    ) -> _Parsed:
+    def _decide_and_audit[Parsed](
+        self, call: AdminRequest, right: Operation, ask: Callable[[TenantRules], Parsed]
+    ) -> Parsed:
         """Runs `ask` on the tenant's current permissions, and audits the decision. Raises a 403."""
         from rivven.features.tenants.rbac import NotDelegated, TenantRules
 
@@ -230,7 +229,7 @@ def _parse_role_name(text: str) -> str:
     return _parse_or_refuse(check_role_name, text.removeprefix("role:"))
 
 
-def _parse_or_refuse(parse: Callable[..., _Parsed], *words: str) -> _Parsed:
+def _parse_or_refuse[Parsed](parse: Callable[..., Parsed], *words: str) -> Parsed:
     try:
         return parse(*words)
     except WordError as error:

@@ -9,7 +9,7 @@ Busy tenants get the shares that quiet ones leave, or a hundred idle tenants wou
 from __future__ import annotations
 
 from collections.abc import Collection, Hashable, Mapping
-from typing import Final, TypeVar
+from typing import Final
 
 from rivven.rights.quota_allocator import divide_fairly
 
@@ -21,10 +21,8 @@ PART_MAX: Final = 0.5
 SCALE_MAX: Final = 3.0
 """The largest scale factor. Loop time beyond this multiple of request time is not charged to tenants."""
 
-K = TypeVar("K", bound=Hashable)
 
-
-def event_loop_allowances(
+def event_loop_allowances[K: Hashable](
     busy: float, used: Mapping[K, float], held: Collection[K], *, root: bool
 ) -> dict[K, float]:
     """Returns the event loop time allowed to each tenant that is above its fair share.

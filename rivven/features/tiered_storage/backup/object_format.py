@@ -13,7 +13,7 @@ import re
 import zlib
 from collections.abc import Iterable, Mapping
 from contextlib import suppress
-from typing import Final, Literal, NamedTuple, TypeVar
+from typing import Final, Literal, NamedTuple
 
 from cryptography.exceptions import InvalidTag
 from cryptography.hazmat.primitives.ciphers.aead import AESGCM
@@ -133,9 +133,6 @@ class WriterHeartbeat(Label, frozen=True, kw_only=True):
     """What the node's regular check has found. None from a version without that check."""
 
 
-L = TypeVar("L", bound=Label)
-
-
 def snapshot_key(generation: int) -> str:
     return f"{FOLDER}{generation}/metadata"
 
@@ -180,7 +177,7 @@ def check_hmac(key: str, stored: bytes, secret: bytes) -> None:
         raise Altered(f"the backup object {key} is not what was written: it is damaged or was altered")
 
 
-def parse_label(key: str, stored: bytes, kind: type[L]) -> L:
+def parse_label[L: Label](key: str, stored: bytes, kind: type[L]) -> L:
     """Parses an object's label. Raises Altered if it is invalid, or of another format or generation."""
     try:
         label = json.decode(stored.partition(b"\n")[0], type=kind)
@@ -195,7 +192,7 @@ def parse_label(key: str, stored: bytes, kind: type[L]) -> L:
     return label
 
 
-async def read_label(bucket: Bucket, key: str, kind: type[L]) -> tuple[L, str]:
+async def read_label[L: Label](bucket: Bucket, key: str, kind: type[L]) -> tuple[L, str]:
     """Downloads an object's label, and returns it with the object's ETag. Raises BucketError."""
     got = await bucket.get(key, 0, _LINE_BYTES)
     if len(got.data) == _LINE_BYTES and b"\n" not in got.data:
@@ -268,7 +265,7 @@ async def read_contents(bucket: Bucket, keys: Iterable[str] | None = None) -> Co
     """Reads the labels of the objects `keys`, or of all backup objects. Raises BucketError."""
     contents = Contents({}, {}, {}, {})
 
-    async def read(key: str, labels: dict[str, L], kind: type[L]) -> None:
+    async def read[L: Label](key: str, labels: dict[str, L], kind: type[L]) -> None:
         try:
             with suppress(Missing):  # The object was deleted after the listing.
                 labels[key] = (await read_label(bucket, key, kind))[0]

@@ -6,7 +6,7 @@ import asyncio
 from collections.abc import AsyncIterator
 from functools import partial
 from itertools import islice
-from typing import Literal, Self, TypeVar
+from typing import Literal, Self
 
 from msgspec.structs import asdict
 from pydantic import BaseModel, Field, field_validator, model_validator
@@ -30,8 +30,6 @@ from rivven.http.admin.services import AdminServices
 from rivven.identity.revocation_impact import RevocationReview
 from rivven.types import Operation
 from rivven_shared.names.certificates import normal_fingerprint, normal_serial
-
-_Item = TypeVar("_Item")
 
 _WARNINGS_LISTED = 100
 _USERS_NAMED = 100
@@ -223,7 +221,7 @@ def _revocation_info(entry: Revocation, review: RevocationReview) -> RevocationI
     return RevocationInfo(**asdict(entry), id=entry.id, warning=review.warning(entry))
 
 
-async def _iterate_with_pauses(items: list[_Item]) -> AsyncIterator[_Item]:
+async def _iterate_with_pauses[Item](items: list[Item]) -> AsyncIterator[Item]:
     for number, item in enumerate(items, 1):
         yield item
         if number % _CHECKS_PER_TURN == 0:

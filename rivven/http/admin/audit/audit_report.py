@@ -5,7 +5,7 @@ from __future__ import annotations
 import hashlib
 from collections.abc import Callable, Iterable, Iterator
 from functools import partial
-from typing import TYPE_CHECKING, NamedTuple, TypeVar
+from typing import TYPE_CHECKING, NamedTuple
 
 from pydantic import BaseModel, ConfigDict, Field
 
@@ -33,9 +33,6 @@ from rivven.types import Permission as Effect
 
 if TYPE_CHECKING:
     from rivven.http.admin.audit.audit_implicit_rights import FoundNeed
-
-_Row = TypeVar("_Row")
-_Shown = TypeVar("_Shown", bound=BaseModel)
 
 
 class TrailCoverage(BaseModel):
@@ -177,11 +174,11 @@ async def _list_needed_rights(
     return await _page_by_hash(found, tuple, _need_info, call.query)
 
 
-async def _page_by_hash(
-    rows: Iterable[_Row], identity: Callable[[_Row], object], show: Callable[[_Row], _Shown], query: PageQuery
-) -> Listing[_Shown]:
+async def _page_by_hash[Row, Shown: BaseModel](
+    rows: Iterable[Row], identity: Callable[[Row], object], show: Callable[[Row], Shown], query: PageQuery
+) -> Listing[Shown]:
     """Returns a page of rows that have no name, in the order of their hashes. It holds only a few pages."""
-    kept: list[tuple[str, _Row]] = []
+    kept: list[tuple[str, Row]] = []
     async for some in current_time_slice().slices(rows, 200):
         keyed = ((hashlib.sha256(ascii(identity(each)).encode()).hexdigest(), each) for each in some)
         kept += (each for each in keyed if each[0] > query.after)

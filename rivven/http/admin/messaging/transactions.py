@@ -16,7 +16,6 @@ from rivven.core.time_slices import current_time_slice
 from rivven.http.admin.pagination import KEY_LENGTH_MAX, Listing, PageQuery, page
 from rivven.http.admin.problem_details import not_found
 from rivven.http.admin.routes import AdminRequest, AnyRoute, Handler, Input, Route
-from rivven.machine.command import Reply
 from rivven.transactions.machine import TransactionRefused
 from rivven.transactions.service import Transactions
 from rivven.transactions.state import (
@@ -131,7 +130,7 @@ def routes(transactions: Transactions) -> list[AnyRoute]:
                 first = heapq.nsmallest(query.limit + 1, first, key=local)
         return page(first, local, partial(_transaction_info, call), query)
 
-    async def submit(command: TransactionCommand[Reply]) -> Reply:
+    async def submit[Reply](command: TransactionCommand[Reply]) -> Reply:
         if not transactions.in_use:
             raise not_found("there is no such transactional id")
         return await transactions.submit(command)
