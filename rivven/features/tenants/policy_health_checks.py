@@ -11,7 +11,7 @@ from rivven_shared.findings import Finding
 from rivven_shared.names.rule_findings import RULE_MATCHES_NOTHING
 
 
-@health_check(RULE_MATCHES_NOTHING, each_node=True)
+@health_check(RULE_MATCHES_NOTHING, on_request=True, each_node=True)
 async def policies_for_tenants(context: CheckContext) -> AsyncIterator[Finding]:
     store = context.feature(TenantsFeature).policies
     for problem in store.tolerated if store is not None else ():

@@ -6,6 +6,7 @@ from rivven.errors import ErrorCode as E
 from rivven.protocol import messages as m
 from rivven.protocol.api import ApiKey
 from rivven.types import CLUSTER_NAME, Operation, ResourceType
+from rivven_client.admin import rest
 from tests.conformance.answers import error_codes
 from tests.conformance.client import Client, batch
 from tests.shipped.broker import ADMIN, RIVVEN, ShippedBroker
@@ -129,7 +130,7 @@ def test_operator_forbid_policies_apply_in_the_tenants_that_they_name(broker):
 
 def test_operator_policy_with_an_impossible_test_stays_in_force_and_is_a_finding(broker):
     def subjects(api):
-        found = api.get("/v1/findings")["findings"]
+        found = rest.findings(api, query={"thorough": "true"})["findings"]
         return [each["subject"].split(" (")[0] for each in found if each["code"] == "RULE_MATCHES_NOTHING"]
 
     with Client(broker.zeta.connection()) as alice:
