@@ -48,6 +48,7 @@ REFUSES_NOBODY = {
     "rules.pii_phones:_DIGITS_MAX": "the length of a telephone number in E.164",
     "schemas.json.patterns:_UNROLLED_MAX": "which engine runs a pattern",
     "app.*": "files and work of the broker's own",
+    "core.allocator:_M_ARENA_MAX": "the number of a setting of glibc",
     "core.watched_directories*": "what is believed of the system's own files",
     "core.watched_files*": "what is believed of a directory that is watched",
     "features.erasure.schedule:HOLD_MS_MAX": "how long an order is put off after a start",
