@@ -97,7 +97,7 @@ class Erasing:
 
     def prepare(self, monkeypatch):
         self.job_seconds, self.rate, self.broken, self.persons, self.audited = {}, 1 << 20, [], {}, []
-        self.restored = set()
+        self.with_old_disks = set()
         self.sealed = defaultdict(list)
         """By canary: the beginning of each ciphertext that holds it."""
         names, seal = random.Random(0), DataKey.seal
@@ -162,7 +162,7 @@ class Erasing:
 
     def put_back(self, node, disk):
         super().put_back(node, disk)
-        self.restored.add(node)
+        self.with_old_disks.add(node)
 
     # -- the check -------------------------------------------------------------------------------------------
 
@@ -184,7 +184,7 @@ class Erasing:
             joined = {node for node, _ in change.joining} & set(
                 self.image.topics_by_id[topic_id].rows[index].synced
             )
-            for node in joined & self.restored:
+            for node in joined & self.with_old_disks:
                 for order in orders:
                     places = self.places_of(self.persons[order.key], [node])
                     self.broken += [each for each in places if f"{topic_id}-{index}/" in each]
