@@ -47,6 +47,8 @@ def queue_that_waits_at_a_mask(stage):
             assert finding.subject == "queue refunds" and "unmask" in finding.text
             for reader in tenant.account(), user_with(broker, {"cluster": ["describe"]}):
                 assert not found_for(broker, reader, "JOBS_MASKED")
+            worker.beat()  # On a slow host, asking all fronts outlasts its membership.
+            worker.connect(masked)
             admin.remove_data_rules(["cards"])
             assert worker.wait() == [(b'{"card": "4111"}', 1)]
             stage.see_gone(broker)
