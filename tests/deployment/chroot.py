@@ -32,7 +32,7 @@ def run_online(root, script):
 
 
 def get_python(root, version="3.14"):
-    """Types "Get Python" of the production page."""
+    """Types "Get Python" of the production page, and removes the downloads."""
     shutil.copy(required("micromamba"), root / "usr/local/bin")
     [(_, lines), _update] = blocks(ROOT / "docs/start/production.md", "Get Python")
-    run_online(root, lines.replace("3.14", version) + "micromamba clean --all --force-pkgs-dirs --yes")
+    run_online(root, lines.replace("3.14", version) + "rm -r ~/.local/share/mamba")
