@@ -265,7 +265,7 @@ def bridge_out(u):
         file = login.with_mechanism("SCRAM-SHA-256").librdkafka_file(target.directory / "source.properties")
         admin.create_bridge("out", file, topics=[topic])
         with Client(target.connection()) as client:
-            target.until(lambda: not client.describe_topic(topic).error_code and client.values(topic))
+            target.until(lambda: client.fetch(topic, 0).high_watermark > 0)  # -1 until the partition exists
         target.stop()  # A bridge is no principal. Its copies are recorded each minute, and at a stop.
         rows = json.loads(trail.rivven_audit("report", trail.log_of(target), "--json"))["topics"]
         assert [(row["topic"], row["principal"]) for row in rows if row[WROTE]] == [(topic, "bridge:out")]
