@@ -51,21 +51,21 @@ def _re2_options(builtin: bool) -> Any:
 class _Lookup(NamedTuple):
     regex: str
     check: Check | None
-    hint: str
+    core: str
     builtin: bool
 
 
 def _lookups_for_pattern(name: str, regex: str, checked: bool) -> list[_Lookup]:
-    forms = BUILTIN_PATTERNS.get(name, ())
-    if not regex and not forms:
+    spellings = BUILTIN_PATTERNS.get(name, ())
+    if not regex and not spellings:
         raise ValueError(f"pattern {name} needs a regex; built in are {', '.join(BUILTIN_PATTERNS)}")
-    check = forms[0].check if forms and checked else None
+    check = spellings[0].check if spellings and checked else None
     if regex:
-        return [_Lookup(regex, check, "", False)]
+        return [_Lookup(regex, check, regex, False)]
     # The other spellings match too much to be used without their checks.
     return [
-        _Lookup(forms[0].regex, check, forms[0].hint, True),
-        *(_Lookup(*form, True) for form in forms[1:]),
+        _Lookup(spellings[0].regex, check, spellings[0].core, True),
+        *(_Lookup(each.regex, each.check, each.core, True) for each in spellings[1:]),
     ]
 
 
@@ -98,6 +98,9 @@ class Search:
         longest match.
         """
         self._located: bytes | None = None
+
+    def occurs_in(self, raw: bytes) -> bool:
+        return self._in_raw_bytes.search(raw) is not None
 
     def locate(self, raw: bytes, start: int, end: int) -> int:
         """Returns the first position at which a match may begin in a text within `raw[start:end]`, or -1."""
@@ -148,7 +151,7 @@ class Matcher:
     def _add(self, name: str, search: _Lookup) -> Any:
         try:
             expression = re2.compile(search.regex.encode(), _re2_options(search.builtin))
-            self._set.Add(search.hint or _without_anchors(search.regex))
+            self._set.Add(_without_anchors(search.core))
         except re2.error as error:
             why = error.args[0]
             why = why.decode(errors="replace") if isinstance(why, bytes) else why
@@ -157,14 +160,15 @@ class Matcher:
             raise ValueError(f"pattern {name} matches the empty text")
         return expression
 
-    def may_hold(self, raw: bytes | memoryview) -> bool:
-        """A fast prefilter over raw bytes. Returns False only if no pattern can match in any string of `raw`
-        that has no escapes.
-        """
-        return self._set.Match(raw) is not None
+    def may_hold(self, raw: bytes) -> bool:
+        """Returns False only if no pattern can match in any string of `raw` that has no escapes."""
+        for search in self.candidates(raw):  # noqa: SIM110
+            if search.occurs_in(raw):
+                return True
+        return False
 
     def candidates(self, raw: bytes) -> list[Search]:
-        """Returns the searches that pass the prefilter of `may_hold`."""
+        """The prefilter: returns the searches whose core matches in `raw`, in one pass for all of them."""
         indexes: list[int] | None = self._set.Match(raw)
         return [] if indexes is None else [self._searches[index] for index in indexes]
 

@@ -1,6 +1,7 @@
 """The built-in patterns for card numbers, IBANs and US social security numbers.
 
-No card number begins with 20, or with 1800 unless it has 15 digits: dates and Unix times of 2027 begin so.
+No card number begins with 20, or with 1800 or 81 unless it has 15 digits or more. Dates, and Unix times of
+2027 in milliseconds, look like that.
 """
 
 from __future__ import annotations
@@ -12,9 +13,8 @@ from rivven.rules.pii_common import (
     AFTER_LABEL,
     DASHES,
     GAP,
-    GAPS,
-    RUN,
     SPACES,
+    Form,
     Spelling,
     alphanumeric_run_ends,
     digits_of,
@@ -136,43 +136,50 @@ def _match_standalone_ssn(text: bytes, start: int, end: int) -> int:
     return _match_ssn(text, start, end) if stands_alone(text, start, end) else 0
 
 
-_CARD_START: Final = r"(?:[2-6]\d{3}|1800|81[0-7]\d|8600|9704|9792|9860)"
+_RARE_CARD_START: Final = r"1800|81[0-7]\d|8600|9704|9792|9860"
+_CARD_START: Final = rf"[2-6]\d{{3}}|{_RARE_CARD_START}"
 _CARD_GAP: Final = rf"(?:{GAP}|[.+_/])"
+_CARD_GROUP: Final = rf"(?:[{SPACES}{DASHES}]\d{{3,6}})"
 CREDIT_CARD: Final = (
     Spelling(
-        rf"{_CARD_START}(?:\d{{8,15}}|(?:[{SPACES}{DASHES}]\d{{3,6}}){{2,4}}"
-        rf"|(?:{_CARD_GAP}\d{{4}}){{3}}(?:{_CARD_GAP}\d{{3}})?|{_CARD_GAP}\d{{6}}{_CARD_GAP}\d{{4,5}})",
-        _match_card,
-        rf"\d{{15}}|{RUN}[017-9]*[2-6]\d{{11}}|\d{{4}}(?:{GAPS}|[.+_/])+\d{{3,}}(?:{GAPS}|[.+_/])+\d{{3}}",
+        Form("[2-6]", r"\d{11}", r"\d{0,7}"),
+        Form(_RARE_CARD_START, r"\d{11}", r"\d{0,4}"),
+        Form(_CARD_START, f"{_CARD_GROUP}{{2}}", f"{_CARD_GROUP}{{0,2}}"),
+        Form(_CARD_START, rf"(?:{_CARD_GAP}\d{{4}}){{3}}", rf"(?:{_CARD_GAP}\d{{3}})?"),
+        Form(_CARD_START, rf"{_CARD_GAP}\d{{6}}{_CARD_GAP}\d{{4,5}}"),
+        check=_match_card,
     ),
 )
 
 _IBAN_GAP: Final = rf"(?:{GAP}|\.)"
+_IBAN_DIGIT: Final = rf"(?:{_IBAN_GAP}?\d)"
 _ANY: Final = "[0-9A-Za-z]"
+_IBAN_GROUP: Final = f"(?:{_IBAN_GAP}{_ANY}{{4}})"
+_OTHER_START: Final = rf"(?i:{'|'.join(_OTHER_IBANS)})[{SPACES}]?\d\d"
 IBAN: Final = (
     Spelling(
-        rf"(?i:{'|'.join(_NUMERIC_IBANS)})(?:{_IBAN_GAP}?\d){{13,31}}"
-        rf"|(?i:{'|'.join(_OTHER_IBANS)})[{SPACES}]?\d\d(?:{_ANY}{{12,30}}"
-        rf"|(?:{_IBAN_GAP}{_ANY}{{4}}){{3,7}}(?:{_IBAN_GAP}{_ANY}{{1,4}})?"
+        Form("", f"(?i:{'|'.join(_NUMERIC_IBANS)}){_IBAN_DIGIT}{{13}}", f"{_IBAN_DIGIT}{{0,18}}"),
+        Form("", f"{_OTHER_START}{_ANY}{{12}}", f"{_ANY}{{0,18}}"),
+        Form("", f"{_OTHER_START}{_IBAN_GROUP}{{2}}", f"{_IBAN_GROUP}{{1,5}}(?:{_IBAN_GAP}{_ANY}{{1,4}})?"),
         # Banks also print the groups of the national account number.
-        rf"|[{SPACES}][A-Za-z]{{0,4}}(?:[{SPACES}]?\d){{4}}(?:[{SPACES}]?{_ANY}){{6,26}})",
-        _match_iban,
-        rf"(?i:{'|'.join(_NUMERIC_IBANS)})(?:(?:{GAPS}|\.)*\d){{13}}"
-        rf"|(?i:{'|'.join(_OTHER_IBANS)})[{SPACES}]?\d\d(?:{_ANY}{{12}}|(?:{GAPS}|\.)+{_ANY}{{4}}(?:{GAPS}|\.)"
-        rf"|[{SPACES}][A-Za-z]{{0,4}}(?:[{SPACES}]?\d){{4}})",
+        Form(
+            "",
+            rf"{_OTHER_START}[{SPACES}][A-Za-z]{{0,4}}(?:[{SPACES}]?\d){{4}}",
+            f"(?:[{SPACES}]?{_ANY}){{6,26}}",
+        ),
+        check=_match_iban,
     ),
 )
 
 SSN: Final = (
-    Spelling(rf"\d{{3}}[{DASHES}]\d{{2}}[{DASHES}]\d{{4}}", _match_ssn),
+    Spelling(rf"\d{{3}}[{DASHES}]\d{{2}}[{DASHES}]\d{{4}}", check=_match_ssn),
     Spelling(
         rf"\d{{3}}(?:[{SPACES}]\d{{2}}[{SPACES}]|\.\d{{2}}\.| - \d{{2}} - )\d{{4}}",
-        _match_standalone_ssn,
+        check=_match_standalone_ssn,
     ),
     Spelling(
         rf"(?i:\bssn|social security)(?i:{AFTER_LABEL}(?:number|no|is)){{0,2}}{AFTER_LABEL}"
         rf"(\d{{3}}{GAP}?\d{{2}}{GAP}?\d{{4}})",
-        _match_ssn,
-        "(?i:ssn|social security)",
+        check=_match_ssn,
     ),
 )

@@ -6,7 +6,7 @@ import ipaddress
 import re
 from typing import Final
 
-from rivven.rules.pii_common import Spelling, is_within_number, text_before
+from rivven.rules.pii_common import Form, Spelling, is_within_number, text_before
 
 # Endings of files and of systemd's units. None of them is a top-level domain.
 _FILE_ENDINGS: Final = re.compile(
@@ -96,31 +96,32 @@ _SIGN: Final = rf"[{_LETTERS}0-9._%+-]"
 # An apostrophe belongs to o'hara and d'arcy, but not to Python's b'...'.
 _LOCAL: Final = rf"(?:(?:{_SIGN}{{2,}}|(?i:[odlmn]))['\x{{2019}}]|{_SIGN}+&)*{_SIGN}+"
 _HOST: Final = rf"(?:[{_LETTERS}0-9-]+\.)+(?:[{_LETTERS}]{{2,}}|xn--[a-z0-9-]+)"
-_HOST_HINT: Final = r"(?:[\w-]|[^\x00-\x7f])+\."
 EMAIL: Final = (
     Spelling(
-        rf"(?:{_LOCAL}|{_UNSPACED}+)@"
-        rf"(?:{_HOST}|{_UNSPACED}+\.(?:{_UNSPACED}{{2,3}}|[A-Za-z]{{2,}}))",
-        _match_email,
-        rf"@{_HOST_HINT}",
+        Form(
+            f"{_LOCAL}|{_UNSPACED}+",
+            rf"@(?:{_HOST}|{_UNSPACED}+\.(?:{_UNSPACED}{{2,3}}|[A-Za-z]{{2,}}))",
+        ),
+        check=_match_email,
     ),
-    Spelling(rf"(?:[A-Za-z0-9._-]|%2[7Bb])+%40{_HOST}", _match_email, rf"%40{_HOST_HINT}"),
+    Spelling(Form("(?:[A-Za-z0-9._-]|%2[7Bb])+", f"%40{_HOST}"), check=_match_email),
 )
 
 _HEX: Final = "[0-9A-Fa-f]{1,4}"
+_NEXT_HEX: Final = f"(?::{_HEX})"
 _IPV4: Final = r"\d{1,3}(?:\.\d{1,3}){3}"
-_IP_HINT: Final = r"\d\.\d+\.\d+\.\d|(?::[[:xdigit:]]+){7}|[[:xdigit:]]::|::[Ff]{4}"
 IP_ADDRESS: Final = (
     Spelling(
-        rf"{_IPV4}|(?:{_HEX}:){{7}}{_HEX}|(?:{_HEX}:){{1,6}}(?::{_HEX}){{1,6}}",
-        _match_ip_address,
-        _IP_HINT,
+        _IPV4,
+        Form(_HEX, f"{_NEXT_HEX}{{7}}"),
+        Form(f"{_HEX}{_NEXT_HEX}{{0,5}}", f"::{_HEX}", f"{_NEXT_HEX}{{0,5}}"),
+        check=_match_ip_address,
     ),
     # A prefix, and IPv4 within IPv6
     Spelling(
-        rf"[23Ff][0-9A-Fa-f]{{3}}:(?:{_HEX}:){{1,6}}:|(?:{_HEX}(?::{_HEX}){{0,4}})?::(?:{_HEX}:){{0,4}}{_IPV4}"
-        rf"|::[Ff]{{4}}:{_HEX}:{_HEX}",
-        _match_ip_address,
-        _IP_HINT,
+        Form(f"[23Ff][0-9A-Fa-f]{{3}}{_NEXT_HEX}{{1,6}}", "::"),
+        Form(f"(?:{_HEX}{_NEXT_HEX}{{0,4}})?", "::", f"(?:{_HEX}:){{0,4}}{_IPV4}"),
+        f"::[Ff]{{4}}{_NEXT_HEX}{{2}}",
+        check=_match_ip_address,
     ),
 )

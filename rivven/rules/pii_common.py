@@ -17,28 +17,36 @@ next number. A check reads a bounded part of the text, so that the time stays li
 """
 
 
-class Spelling(NamedTuple):
-    """One way of writing a kind of personal data. If the regex has a group, the group is the value and the
-    rest is its label.
+class Form(NamedTuple):
+    """A regex in three parts that follow each other, so that each of its matches contains one of `core`.
+
+    The prefilter runs all patterns as one automaton, and looks only for their cores. With whole regexes that
+    may begin at any digit or letter, its states outgrow RE2's cache, and it becomes forty times slower.
+    Where a regex is divided changes only the speed, never what is found.
     """
 
-    regex: str
-    check: Check
-    hint: str = ""
-    """A simpler regex that matches inside every match of the full regex, for the prefilter over raw bytes.
+    lead: str
+    core: str
+    tail: str = ""
 
-    The prefilter runs all patterns as one automaton. With the full regexes its states outgrow RE2's cache,
-    and it becomes a hundred times slower.
+
+class Spelling:
+    """One way of writing a kind of personal data: whatever matches one of `forms` and passes `check`.
+
+    A plain regex is its own core. If it has a group, the group is the value and the rest is its label.
     """
+
+    def __init__(self, *forms: Form | str, check: Check) -> None:
+        divided = [Form("", form) if isinstance(form, str) else form for form in forms]
+        self.regex = "|".join("".join(f"(?:{part})" for part in form if part) for form in divided)
+        self.core = "|".join(form.core for form in divided)
+        self.check = check
 
 
 # Web pages and word processors put these in place of a space or a hyphen.
 SPACES: Final = r" \x{a0}\x{2002}-\x{200b}\x{202f}\x{2060}\x{3000}"
 DASHES: Final = r"\-\x{2010}-\x{2015}\x{2212}"
 GAP: Final = rf"(?:[\s{SPACES}]{{1,2}}|[{SPACES}]?[{DASHES}][{SPACES}]?)"
-# For hints: any separator, and the start of a run of digits.
-GAPS: Final = rf"[\s{SPACES}{DASHES}]"
-RUN: Final = r"(?:\b|[A-Za-z_])"
 AFTER_LABEL: Final = rf"""[\s{SPACES}.:=#"'_-]{{0,5}}"""
 
 _REACH: Final = 40

@@ -10,8 +10,8 @@ from typing import Final
 from rivven.rules.pii_common import (
     AFTER_LABEL,
     DASHES,
-    RUN,
     SPACES,
+    Form,
     Spelling,
     alphanumeric_run_ends,
     digits_of,
@@ -91,38 +91,35 @@ _LABEL: Final = (
     r"|\b(?:call|text|ring|reach|contact) (?:me|us|him|her|them) (?:at|on))"
 )
 
-_LABEL_HINT: Final = r"(?i:phone|t[eé]l|fono?|mobile|fax|sapp|number|n[or]|is| at| on)"
-_INTERNATIONAL: Final = rf"\+[1-9](?:[{SPACES}{DASHES}()./]*\d){{5}}"
-_LOCAL: Final = rf"\d{{3}}(?:\){_BREAK}?|{_BREAK_OR_DOT})\d{{3}}{_BREAK_OR_DOT}\d{{4}}"
+_LONG_DISTANCE: Final = f"(?:1{_BREAK_OR_DOT})?"
+_SUBSCRIBER: Final = rf"[2-9]\d\d{_BREAK_OR_DOT}\d{{4}}"
+_DIALLED_CODE: Final = rf"00?[1-9]\d{{0,3}}(?:{_SPACE}\d)?"
+_GROUP: Final = rf"(?:{_SPACE}\d{{2,8}})"
 
 PHONE: Final = (
     Spelling(
-        rf"(?:\(\+[1-9]\d{{0,2}}\){_BREAK}?\d|\+[1-9])(?:{_BETWEEN}\d){{6,14}}"
-        rf"|(?:\(\d{{3}}\){_BREAK}?|\d{{3}}[{DASHES}.])\d{{3}}{_BREAK_OR_DOT}\d{{4}}",
-        _match_phone,
-        rf"{_INTERNATIONAL}|{_LOCAL}",
+        rf"(?:\(\+[1-9]\d{{0,2}}\){_BREAK}?\d|\+[1-9])(?:{_BETWEEN}\d){{6,14}}",
+        rf"(?:\(\d{{3}}\){_BREAK}?|\d{{3}}[{DASHES}.])\d{{3}}{_BREAK_OR_DOT}\d{{4}}",
+        check=_match_phone,
     ),
     Spelling(
         rf"\+[1-9]{_DIGIT}{{0,5}}(?:\.|{_SPACE}?/{_SPACE}?)\d{_DIGIT}{{3,12}}",
-        _match_dotted_phone,
-        _INTERNATIONAL,
+        check=_match_dotted_phone,
     ),
     Spelling(
         # North America, with its long-distance prefix or with spaces
-        rf"(?:1{_BREAK_OR_DOT})?(?:\([2-9]\d\d\){_BREAK}?|[2-9]\d\d{_BREAK_OR_DOT})[2-9]\d\d{_BREAK_OR_DOT}\d{{4}}"
-        # 0 before the area code, or 00 before the country code
-        rf"|00?[1-9]\d{{0,3}}(?:{_SPACE}\d)?(?:{_SPACE}\d{{2,8}}){{1,5}}"
-        rf"|(?:00[1-9]\d{{0,2}}{_DASH}\d|0[1-9])\d{{0,2}}{_DASH}\d{{3,4}}{_DASH}\d{{4}}"
-        r"|0[1-9](?:\.\d\d){4}|07[1-57-9]\d{8}"
+        Form(_LONG_DISTANCE, rf"\([2-9]\d\d\){_BREAK}?{_SUBSCRIBER}"),
+        Form(rf"{_LONG_DISTANCE}[2-9]\d\d", f"{_BREAK_OR_DOT}{_SUBSCRIBER}"),
+        # 0 before the area code, or 00 before the country code. One short group would also be the hour
+        # behind a date.
+        Form(_DIALLED_CODE, f"{_GROUP}{{2}}", f"{_GROUP}{{0,3}}"),
+        Form(_DIALLED_CODE, rf"{_SPACE}\d{{4,8}}"),
+        Form(rf"(?:00[1-9]\d{{0,2}}{_DASH}\d|0[1-9])\d{{0,2}}", rf"{_DASH}\d{{3,4}}{_DASH}\d{{4}}"),
+        Form("0[1-9]", r"(?:\.\d\d){4}"),
+        r"07[1-57-9]\d{8}",
         # an area code in brackets
-        rf"|\(\d{{2,5}}\){_SPACE}?\d{{3,8}}(?:{_BREAK}\d{{2,4}}){{0,3}}",
-        _match_national_phone,
-        rf"{_LOCAL}|{RUN}[1-9]*0\d(?:{_SPACE}?\d){{8}}|\d{_DASH}\d{{3,4}}{_DASH}\d{{4}}"
-        rf"|\d(?:\.\d\d){{4}}|\d\d\){_SPACE}?\d{{3}}",
+        rf"\(\d{{2,5}}\){_SPACE}?\d{{3,8}}(?:{_BREAK}\d{{2,4}}){{0,3}}",
+        check=_match_national_phone,
     ),
-    Spelling(
-        rf"{_LABEL}{AFTER_LABEL}(\(?(?:\+ ?)?\d{_DIGIT}{{6,16}})",
-        _match_labelled_phone,
-        rf"{_LABEL_HINT}{AFTER_LABEL}\(?(?:\+ ?)?\d{_DIGIT}{{4}}",
-    ),
+    Spelling(rf"{_LABEL}{AFTER_LABEL}(\(?(?:\+ ?)?\d{_DIGIT}{{6,16}})", check=_match_labelled_phone),
 )

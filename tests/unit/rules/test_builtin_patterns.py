@@ -165,7 +165,6 @@ def test_pii_prefilter_on_raw_bytes_misses_nothing_that_a_pattern_matches():
             matches = [
                 found.group() for found in map(re2.compile(form.regex.encode()).search, texts) if found
             ]
-            matches = [each for each in matches if form is forms[0] or form.check(each, 0, len(each))]
             assert matches
             # In Avro and Protobuf any bytes can stand before a text: its length, and the previous field.
             for match in matches:

@@ -80,7 +80,7 @@ def test_pii_prefilter_on_raw_bytes_keeps_matches_of_anchored_patterns(regex):
     matcher = Matcher([("own", regex, True)])
     assert found("K12", matcher) == ["K12"]
     assert found("xK12x", matcher) == []
-    assert matcher.may_hold(memoryview(b"\xff\x800K12x")) and not matcher.may_hold(b"nothing")
+    assert matcher.may_hold(b"\xff\x800K12x") and not matcher.may_hold(b"nothing")
 
 
 @pytest.mark.parametrize(

@@ -1,4 +1,4 @@
-"""A pattern's hint hides none of its matches. All numbers and addresses are synthetic."""
+"""The prefilter hides no match of a pattern. All numbers and addresses are synthetic."""
 
 import random
 
@@ -15,15 +15,16 @@ SEEDS = seeds(1)
 @pytest.mark.parametrize("seed", SEEDS)
 @pytest.mark.parametrize("checked", [True, False])
 @pytest.mark.parametrize("name", BUILTIN_PATTERNS)
-def test_pattern_has_the_same_matches_with_and_without_its_hints(name, checked, seed, monkeypatch):
-    rng, hinted = random.Random(seed), Matcher([(name, "", checked)])
-    without_hints = tuple(each._replace(hint="") for each in BUILTIN_PATTERNS[name])
-    monkeypatch.setitem(BUILTIN_PATTERNS, name, without_hints)
+def test_pattern_has_the_same_matches_with_and_without_the_prefilter(name, checked, seed, monkeypatch):
+    rng, filtered = random.Random(seed), Matcher([(name, "", checked)])
+    for spelling in BUILTIN_PATTERNS[name]:
+        monkeypatch.setattr(spelling, "core", "(?s:.)")
     plain = Matcher([(name, "", checked)])
 
     def is_found(text):
         spans = plain.find(text.encode())
-        assert hinted.find(text.encode()) == spans, text
+        assert filtered.find(text.encode()) == spans, text
+        assert not spans or filtered.may_hold(text.encode()), text
         return bool(spans)
 
     assert sum(map(is_found, VALUES[name])) >= 2
@@ -37,7 +38,7 @@ def test_pattern_has_the_same_matches_with_and_without_its_hints(name, checked, 
 
 
 @pytest.mark.parametrize("name", BUILTIN_PATTERNS)
-def test_each_hint_that_matches_a_text_also_matches_it_within_raw_bytes(name):
+def test_each_core_that_matches_a_text_also_matches_it_within_raw_bytes(name):
     matcher = Matcher([(name, "", True)])
     for text in [*VALUES[name], "07700900461"]:
         alone = set(matcher.candidates(text.encode()))
@@ -46,9 +47,16 @@ def test_each_hint_that_matches_a_text_also_matches_it_within_raw_bytes(name):
             assert alone <= set(matcher.candidates(around + text.encode() + around)), (text, around)
 
 
+def test_times_of_2027_are_ruled_out_without_a_check():
+    """They contain cores, but a check in Python for each line would cost more than all else."""
+    matcher = Matcher([(name, "", True) for name in BUILTIN_PATTERNS])
+    for line in (b"2027-01-09 12:30:05 started", b'{"at":1800000012345}', b'{"at":1812345612345}'):
+        assert not matcher.may_hold(line), line
+
+
 def test_own_regex_keeps_its_first_alternative():
     assert Matcher([("own", "a|ab", True)]).find(b"ab") == [(0, 1, 0)]
 
 
-def test_own_regex_under_a_built_in_name_matches_without_the_hint_of_the_built_in_one():
+def test_own_regex_under_a_built_in_name_matches_without_the_core_of_the_built_in_one():
     assert Matcher([("email", " at ", False)]).find(b"a at b") == [(1, 5, 0)]
