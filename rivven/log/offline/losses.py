@@ -182,8 +182,11 @@ def epoch_faults(
                 ):
                     yield base, at, header, sealed
 
-    headers = (header for _, _, header, _ in batches())
-    epochs = read_epochs(files, directory) or rebuild_epochs(headers, saved, names)
+    epochs = read_epochs(files, directory)
+    # The checksum of an encrypted batch covers its epoch, so `EpochCheck` blames no such batch.
+    if all(_is_sealed(files, segment_path(directory, base)) for base in bases):
+        return
+    epochs = epochs or rebuild_epochs((header for _, _, header, _ in batches()), saved, names)
     check = EpochCheck(epochs, max(notes.log_start_offset, saved.log_start_offset))
     replicated = saved.high_watermark >= 0
     for base, position, header, sealed in batches():
@@ -194,6 +197,14 @@ def epoch_faults(
             yield fault
     if check.pending_fault is not None:
         yield check.pending_fault
+
+
+def _is_sealed(files: Files, path: str) -> bool:
+    """Whether a segment has an intact header of encryption."""
+    try:
+        return header_in(files.open(path, "read").read(SEGMENT_HEADER_BYTES, 0), path) is not None
+    except BatchDamaged:
+        return False
 
 
 def segment_loss(files: Files, directory: str, base: int, durable_end: int | None) -> Loss:

@@ -14,13 +14,11 @@ Terms
 
 from __future__ import annotations
 
-import bisect
-from collections import Counter
+from collections import Counter, deque
 from collections.abc import Callable, Container, Iterator
 from contextlib import suppress
 from dataclasses import dataclass, field
 from itertools import pairwise
-from typing import NamedTuple
 
 from rivven.config.processes import PROCESSES_NAME
 from rivven.log import framed_file
@@ -209,12 +207,8 @@ def _verify_partition(
         report.add(directory, None, str(error), damage=True)
 
 
-class _SeenBatch(NamedTuple):
-    """What the indexes say of a batch."""
-
-    position: int
-    last_offset: int
-    max_timestamp: int
+type _SeenBatches = dict[int, tuple[int, int]]
+"""What the indexes say of a segment's batches: by position, the last offset and the largest timestamp."""
 
 
 class _Partition:
@@ -229,7 +223,7 @@ class _Partition:
         self._notes = notes_at_start(files, directory, self._known)
         self._base = NO_SEGMENT
         """The base offset of the segment that is being read."""
-        self._batches: list[_SeenBatch] = []
+        self._batches: _SeenBatches = {}
         """That segment's batches so far, against which its indexes are checked."""
         self._wrong_indexes = LogReport()
         """The findings about indexes. They are reported only for segments without damage."""
@@ -292,15 +286,16 @@ class _Partition:
             self._report.sealed_segments += sealed
         self._report.batches += 1
         self._report.records += header.record_count
-        self._ends[base] = header.last_offset + 1
-        self._batches.append(_SeenBatch(position, header.last_offset, header.max_timestamp))
+        last_offset = header.last_offset
+        self._ends[base] = last_offset + 1
+        self._batches[position] = last_offset, header.max_timestamp
         if not sealed:  # Sealed records cannot be read without a key, so only their checksums are verified.
             self._check_records(segment_path(self._directory, base), position, header, stored)
 
     def _end_segment(self) -> None:
         if self._batches:
             self._check_indexes(self._base, self._batches)
-        self._batches = []
+        self._batches = {}
 
     def _check_records(self, path: str, position: int, header: BatchHeader, batch: memoryview) -> None:
         try:
@@ -311,7 +306,7 @@ class _Partition:
             offsets = f"offsets {header.base_offset} to {header.last_offset}"
             self._report.add(path, position, f"nobody can read {offsets}: {error.message}", damage=True)
 
-    def _check_indexes(self, base: int, batches: list[_SeenBatch]) -> None:
+    def _check_indexes(self, base: int, batches: _SeenBatches) -> None:
         index_path = segment_path(self._directory, base, "index")
         time_path = segment_path(self._directory, base, "timeindex")
         if not (self._files.exists(index_path) and self._files.exists(time_path)):
@@ -354,27 +349,22 @@ class _Partition:
         return file.read(file.size(), 0)
 
 
-def _wrong_positions(index: SegmentIndex, base: int, batches: list[_SeenBatch]) -> Iterator[tuple[int, str]]:
+def _wrong_positions(index: SegmentIndex, base: int, batches: _SeenBatches) -> Iterator[tuple[int, str]]:
     """Yields the number and the fault of each offset index entry that does not match its batch."""
     for number, (relative, position) in enumerate(index.entries):
-        at = bisect.bisect_left(batches, position, key=lambda batch: batch.position)
-        if at >= len(batches) or batches[at].position != position:
+        if position not in batches:
             yield number, f"no batch begins at position {position}"
-        elif batches[at].last_offset != base + relative:
-            yield (
-                number,
-                f"the batch at {position} ends with {batches[at].last_offset}, not {base + relative}",
-            )
+        elif (last_offset := batches[position][0]) != base + relative:
+            yield number, f"the batch at {position} ends with {last_offset}, not {base + relative}"
 
 
-def _wrong_times(index: SegmentIndex, base: int, batches: list[_SeenBatch]) -> Iterator[tuple[int, str]]:
+def _wrong_times(index: SegmentIndex, base: int, batches: _SeenBatches) -> Iterator[tuple[int, str]]:
     """Yields the number and the fault of each time index entry that does not match the segment's batches."""
+    unseen = deque(batches.values())
     latest = -1
-    at = 0
     for number, (timestamp, relative) in enumerate(index.time_entries):
-        while at < len(batches) and batches[at].last_offset <= base + relative:
-            latest = max(latest, batches[at].max_timestamp)
-            at += 1
+        while unseen and unseen[0][0] <= base + relative:
+            latest = max(latest, unseen.popleft()[1])
         if latest != timestamp:
             yield number, f"the largest timestamp up to {base + relative} is {latest}, not {timestamp}"
 

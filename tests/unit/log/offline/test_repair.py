@@ -11,7 +11,7 @@ from rivven.config.topic_settings import TopicConfig
 from rivven.log.checkpoint import CHECKPOINT_NAME, ENDS_NAME
 from rivven.log.compaction.cleaning_pass import CompactionPass, PassSettings
 from rivven.log.compaction.swap import PreparedSegment, cleaned_path
-from rivven.log.encryption.sealing import SEGMENT_HEADER_BYTES, SegmentKeys
+from rivven.log.encryption.sealing import _FRAME_HEADER_BYTES, SEGMENT_HEADER_BYTES, SegmentKeys
 from rivven.log.identity import DirectoryLocked
 from rivven.log.offline.repair import Repair
 from rivven.log.offline.verify import verify
@@ -91,6 +91,22 @@ def test_log_repair_after_a_clean_stop_lets_the_next_start_serve_a_partition_tha
     [loss] = repaired(files)
     lost = range(loss.part.first_offset, loss.part.next_offset)
     assert served(files, config, keys) == [n for n in range(COUNT) if n not in lost]
+
+
+@pytest.mark.parametrize(("number", "batch_at"), [(0, 0), (-1, SEGMENT_HEADER_BYTES + _FRAME_HEADER_BYTES)])
+def test_flipped_leader_epoch_is_found_in_both_parts_of_a_log_that_was_encrypted_later(
+    number: int, batch_at: int
+) -> None:
+    config, keys = KINDS[1]
+    with broker(files=filled(PLAIN, None, clean=True), config=config, keys=keys) as b:
+        b.commit(batch_of(b"encrypted"))
+        files = b.stop(clean=True)
+    assert not verify(files, ROOT).damaged
+    path = segments(files)[number]
+    content = bytearray(files.content(path))
+    content[batch_at + 15] ^= 1
+    files.put(path, bytes(content))
+    assert [finding.path for finding in verify(files, ROOT).findings if finding.damage] == [path]
 
 
 @pytest.mark.medium
