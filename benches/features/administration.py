@@ -67,13 +67,24 @@ def _describe_in_bulk(testbed: Testbed, count: int) -> float:
     return seconds
 
 
+@cache
+def _with_topics(testbed: Testbed, count: int) -> Testbed:
+    node = testbed.another()
+    topics = [{"name": f"topic{number}", "partitions": 1, "config": {}} for number in range(count)]
+    file = node.write("topics.json", json.dumps({"topics": topics, "acls": []}))
+    node.execute(*node.floor, "create_objects", file)
+    return node
+
+
 def _list_topics(testbed: Testbed, count: int) -> float:
-    node, _ = _applied(testbed, count)
-    return node.run(*node.rivven, "topic", "list")
+    node = _with_topics(testbed, count)
+    seconds = node.run(*node.rivven, "topic", "list")
+    require(f"topic{count - 1}".encode() in node.output(), "the last topic")
+    return seconds
 
 
 def _list_topics_bare(testbed: Testbed, count: int) -> float:
-    node, _ = _applied(testbed, count)
+    node = _with_topics(testbed, count)
     return node.run(*node.floor, "list_topics")
 
 
@@ -114,8 +125,7 @@ ROWS = [
     ),
     _many("apply-unchanged", "command", "`apply` without changes", _apply_again, _DESCRIBING, target=4),
     _many("apply-export", "command", "`export`", _export, _DESCRIBING, turns_max=1),
-    # A listing that outlasts the start needs more topics than a run has time to create. Turns are cheap.
-    _many("admin-topics", "command", "`topic list`", _list_topics, _LISTING, turns_min=10, turns_max=10),
+    _many("admin-topics", "command", "`topic list`", _list_topics, _LISTING, large=18_000, unit="topics"),
     Row("admin-acl", "command", "`acl create`", _CREATE_ACL, _LISTING, small=_SMALL),
     Row(
         "admin-token",
