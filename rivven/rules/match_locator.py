@@ -68,7 +68,8 @@ class MatchLocator:
                 self._candidates.append(cursor)
         self._limit = len(self._body) if self._looks_ahead else end
         self._clear_from = self._clear_to = 0
-        return not self.is_clear(start, end)
+        # On the event loop, no regex runs before the record has been charged.
+        return not self.is_clear(start, end) if self._looks_ahead else len(self._candidates) > 0
 
     def is_clear(self, start: i64, end: i64) -> bool:
         """True only if no pattern matches in `body[start:end]`, which lies in the current record."""

@@ -163,7 +163,8 @@ class Matcher:
     def may_hold(self, raw: bytes) -> bool:
         """Returns False only if no pattern can match in any string of `raw` that has no escapes."""
         for search in self.candidates(raw):  # noqa: SIM110
-            if search.occurs_in(raw):
+            # A user's regex is its own core, so the prefilter has already matched it.
+            if not search.builtin or search.occurs_in(raw):
                 return True
         return False
 

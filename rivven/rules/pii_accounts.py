@@ -1,7 +1,7 @@
 """The built-in patterns for card numbers, IBANs and US social security numbers.
 
-No card number begins with 20, or with 1800 or 81 unless it has 15 digits or more. Dates, and Unix times of
-2027 in milliseconds, look like that.
+Dates begin with 20, and Unix times of 2027 with 1800 or 181. So the check accepts no prefix 20, and without
+separators the prefixes outside 2 to 6 need at least 15 digits.
 """
 
 from __future__ import annotations

@@ -257,8 +257,10 @@ class RecordWalker:
             plain = unescaped(record) if b"\\" in record else record
             if len(plain) == len(record):
                 return False
-            if self._may_match(plain):
-                return True
+            for matcher in self._matchers:
+                # On the event loop, no regex runs before the record has been charged.
+                if matcher.candidates(plain) and (self.tally.on_loop or matcher.may_hold(plain)):
+                    return True
             record = plain
         return False
 

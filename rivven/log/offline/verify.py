@@ -208,7 +208,7 @@ def _verify_partition(
 
 
 type _SeenBatches = dict[int, tuple[int, int]]
-"""What the indexes say of a segment's batches: by position, the last offset and the largest timestamp."""
+"""A segment's batches in the order of their positions, each with its last offset and largest timestamp."""
 
 
 class _Partition:

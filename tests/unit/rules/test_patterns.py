@@ -106,5 +106,14 @@ def test_pii_scan_of_a_text_with_many_near_matches_moves_to_a_worker_process():
         engine.write(alarming, 32 << 10)
 
 
+@pytest.mark.parametrize(("ending", "last"), [(b"", b"4111111111111111"), (b"\\n", b"")])
+def test_many_records_that_only_pass_the_prefilter_are_searched_in_a_worker_process(ending, last):
+    engine = RuleEngine(RulePlan("orders", (DataRule("pii", (), DetectPii((TextPattern("credit_card"),))),)))
+    values = [b'{"at":1800000012345}' + ending] * 500 + [last]
+    batch = build_batch([Record(offset, 0, None, value, []) for offset, value in enumerate(values)])
+    with pytest.raises(NeedsWorker):
+        engine.write(batch, 32 << 10)
+
+
 def test_configuration_lists_the_same_built_in_pii_patterns_as_the_matcher():
     assert sorted(pattern.name for pattern in PiiDetectionConfig().in_force()) == sorted(NAMES)
