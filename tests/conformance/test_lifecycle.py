@@ -134,6 +134,8 @@ def test_group_member_continues_after_a_broker_restart(own: ShippedBroker) -> No
     own.restart()
     beat = m.HeartbeatRequest(group_id=group, generation_id=joined.generation_id, member_id=joined.member_id)
     with connect(own) as client:
+        # A broker is ready before it has loaded its groups.
+        own.until(lambda: client.call(ApiKey.HEARTBEAT, 4, beat).error_code != E.COORDINATOR_NOT_AVAILABLE)
         assert client.call(ApiKey.HEARTBEAT, 4, beat).error_code == 0
         sync.assignments = []
         again = client.call(ApiKey.SYNC_GROUP, 3, sync)
