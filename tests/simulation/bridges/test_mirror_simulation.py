@@ -680,7 +680,11 @@ MISSED_TOMBSTONES = "no stop for 'delete.retention.ms'"
 STOP_FOR_COMPACTION = "needless stop: the source has compacted"
 OPEN_TRANSACTION = "a transaction stays open"
 SWITCHED_OFF = {
-    "the comparison": ("truncation", MISSED_TRUNCATION, [(PartitionCopy, "_compare_last_batch", _passes)]),
+    "the comparison": (
+        "truncation and erasure",
+        MISSED_TRUNCATION,
+        [(PartitionCopy, "_compare_last_batch", _passes)],
+    ),
     "the checksum in the comparison": (
         "other values",
         MISSED_TRUNCATION,
