@@ -180,9 +180,13 @@ def _find_problem(
         }
         write_files(folder, {name: text.encode() for name, text in texts.items()})
         certificate, key = str(folder / CERTIFICATE_NAME), str(folder / KEY_NAME)
-        copies = {"RIVVEN_SERVER__TLS__CERT_PATH": certificate, "RIVVEN_SERVER__TLS__KEY_PATH": key}
+        paths = {
+            "RIVVEN_SERVER__TLS__CERT_PATH": certificate,
+            "RIVVEN_SERVER__TLS__KEY_PATH": key,
+            "RIVVEN_DATA_DIR": str(folder / "data"),  # A node on this machine says nothing about this pair.
+        }
         with translating_config_errors():
-            config = load(folder / CONFIG_NAME, copies)
+            config = load(folder / CONFIG_NAME, paths)
         try:
             findings = verify_config(config, datetime.now(UTC), _EXPIRY_NOTICE, ca)
         except CertificateFileError as error:

@@ -12,6 +12,7 @@ import pytest
 
 from rivven.config.load import load
 from rivven_cli.exits import Exit
+from rivven_cli.setup import certificates
 from rivven_client.profile import ProfileError, profiles_path, read_profile
 from tests.architecture.source import ROOT
 from tests.cli.in_process import run_command
@@ -158,6 +159,18 @@ def own_certificates():
     rivven("tls issue --cn b --san b.example.org --valid-for 2d")
     Path("both.pem").write_text(Path("pki/ca.crt").read_text() + Path("pki/ca.key").read_text())
     Path("two.key").write_text(Path("pki/a.key").read_text() + Path("pki/ca.key").read_text())
+
+
+def test_new_certificate_is_not_compared_with_those_of_a_node_on_the_same_machine(monkeypatch):
+    data = Path("data").absolute()
+    data.mkdir()
+    (data / "served-chains.json").write_text("unreadable")
+    config = certificates.render_config(1, ["a.example.org"])
+    assert "/var/lib/rivven/data" in config
+    monkeypatch.setattr(
+        certificates, "render_config", lambda *_: config.replace("/var/lib/rivven/data", str(data))
+    )
+    assert "warning" not in rivven("setup a.example.org").err
 
 
 @pytest.mark.usefixtures("own_certificates")
