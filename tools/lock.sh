@@ -30,6 +30,7 @@ site=tests/client/django_site
 compile $site/requirements.lock client/pyproject.toml $site/requirements.in --extra django -c requirements/dev.lock
 bridge=tests/features/rest/bridge_client
 compile $bridge/requirements.lock $bridge/requirements.in
+compile tests/fuzz/schemathesis/requirements.lock tests/fuzz/schemathesis/requirements.in
 compile benches/queues/requirements.lock benches/queues/requirements.in
 oldest=3.12  # Bytewax has no wheel for a later Python, and runs in an environment of its own.
 compile tests/ecosystem/tools/bytewax/requirements.lock tests/ecosystem/tools/bytewax/requirements.in

@@ -7,8 +7,7 @@ import sys
 from pathlib import Path
 
 WITHOUT_OUR_PLUGINS = [
-    f"-pno:{plugin}"
-    for plugin in ("cacheprovider", "schemathesis", "hypothesispytest", "benchmark", "pytest_cov")
+    f"-pno:{plugin}" for plugin in ("cacheprovider", "hypothesispytest", "benchmark", "pytest_cov")
 ]
 """Options that leave out the plugins which only this project's tests use. Their imports take seconds."""
 

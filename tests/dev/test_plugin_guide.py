@@ -71,7 +71,7 @@ def test_example_package_is_the_guides_and_plugins_import_only_the_public_module
 
 @pytest.mark.slow
 def test_tests_of_the_guide_pass_for_all_five_kinds(folder: Path) -> None:
-    assert "4 passed" in python(folder, "-m", "pytest", "-q", "-p", "no:schemathesis")
+    assert "4 passed" in python(folder, "-m", "pytest", "-q")
 
 
 @pytest.mark.slow

@@ -8,7 +8,6 @@ from __future__ import annotations
 
 import os
 import subprocess
-import sys
 from pathlib import Path
 
 import pytest
@@ -16,13 +15,14 @@ import pytest
 from rivven.types import Operation, ResourceType
 from tests.conformance.client import Client
 from tests.conformance.web import Web
+from tests.deployment.programs import python_with_lock
 from tests.seeds import seeds
 from tests.shipped.broker import ShippedBroker
 from tests.shipped.client_certificates import ClientAuthority, ClientFiles
 
 pytestmark = pytest.mark.nightly
 
-SCHEMATHESIS = Path(sys.executable).with_name("schemathesis")
+LOCK = Path(__file__).with_name("schemathesis") / "requirements.lock"
 SEEDS = seeds(1)
 SECONDS = min(int(os.environ.get("RIVVEN_FUZZ_SECONDS", "8")), 1_800)
 
@@ -56,7 +56,7 @@ def fuzz(
     broker: ShippedBroker, certificate: ClientFiles, directory: Path, seed: int, seconds: int
 ) -> subprocess.CompletedProcess[str]:
     command = [
-        SCHEMATHESIS,
+        Path(python_with_lock("schemathesis", LOCK)).with_name("schemathesis"),
         "--no-color",
         "run",
         f"{broker.admin_url()}/openapi.json",
@@ -90,12 +90,14 @@ def test_fuzzed_admin_api_answers_match_the_openapi_document(tmp_path: Path, see
             for kind in (ResourceType.CLUSTER, ResourceType.USER, ResourceType.DELEGATION_TOKEN):
                 name = "kafka-cluster" if kind is ResourceType.CLUSTER else "*"
                 admin.allow("fuzzer", Operation.ALL, kind, name)
+        web = Web(broker.admin_url(), broker.pki.ca).with_certificate(certificate)
+        # The first request makes the document. On a busy machine the fuzzer would not wait for that.
+        assert web.get("/openapi.json").status == 200
         done = fuzz(broker, certificate, tmp_path, seed, SECONDS)
         if "No test cases were generated" in done.stdout:  # a busy machine took that long to make the first
             done = fuzz(broker, certificate, tmp_path, seed, SECONDS + 60)
         assert done.returncode == 0, f"seed {seed}\n{done.stdout[-8000:]}\n{done.stderr[-2000:]}"
         assert "No issues found" in done.stdout, done.stdout[-3000:]
-        web = Web(broker.admin_url(), broker.pki.ca).with_certificate(certificate)
         assert web.get("/v1/cluster").status == 200, "the fuzzer has locked itself out and tested nothing"
         assert broker.stop() == 0
     assert "Traceback" not in broker.log.read_text(errors="replace"), broker.tail()
