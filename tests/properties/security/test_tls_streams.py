@@ -131,7 +131,7 @@ def handshake_outcome(server, engine, context, change):
 @pytest.mark.slow
 @pytest.mark.nightly_variants
 # `ssl` refuses a host's name that is not ASCII, and reports that as an exception which nobody can catch.
-@pytest.mark.filterwarnings("ignore:.* callback while decoding name:pytest.PytestUnraisableExceptionWarning")
+@pytest.mark.filterwarnings("ignore:Exception ignored in ssl servername callback while decoding name")
 @pytest.mark.parametrize("bit", [1, 2, 4, 8, 16, 32, 64, 128, None])
 def test_tls_handshake_damaged_or_cut_at_any_byte_ends_alike_on_rustls_and_ssl(server, bit):
     context, sizes = server.client_context(), []
