@@ -24,6 +24,8 @@ def main() -> None:
     rows = given.rows or ROWS
     if given.resume:
         rows = run.lacking(rows)
+    if run.loads:
+        run.added = [name for name in ROWS if name in run.added or name in rows]
     print("commit {commit}, Python {python}, {engine} Rust engine".format_map(run.machine), flush=True)
     signal.signal(signal.SIGTERM, signal.default_int_handler)
     with tempfile.TemporaryDirectory(prefix="rivven-bench-", ignore_cleanup_errors=True) as directory:

@@ -210,8 +210,7 @@ def _rounded(ratio: float) -> str:
 
 def _provenance(run: Run) -> Iterator[str]:
     yield (
-        "All figures are from one run at commit {commit} ({date}), with Python {python} and {kafka},"
-        " on {processor}."
+        "All figures are of commit {commit} ({date}), with Python {python} and {kafka}, on {processor}."
     ).format_map(run.machine)
     if run.machine["engine"] != "optimized":
         yield "Rivven's Rust engine, which serves TLS, was built without optimization."
@@ -234,6 +233,9 @@ def _remarks(run: Run) -> Iterator[str]:
     if cold := [name for name, measured in _loads(run) if any(map(measured.is_cold, PEERS))]:
         titles = "; ".join(f"*{TITLES[name]}*" for name in cold)
         yield f"Kafka's JIT compiler was still at work, which flatters Rivven, in: {titles}."
+    if run.added:
+        titles = "; ".join(f"*{TITLES[name]}*" for name in run.added)
+        yield f"Measured later, perhaps on another host, so that only their ratios fit the others: {titles}."
 
 
 def _all_figures(measured: Measured) -> str:

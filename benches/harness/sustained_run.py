@@ -55,6 +55,8 @@ class Measured:
 class Run:
     machine: dict[str, str]
     loads: dict[str, Measured] = field(default_factory=dict)
+    added: list[str] = field(default_factory=list)
+    """The loads that a later command has measured. Hosts of different speed can have one processor name."""
 
     def lacking(self, names: Iterable[str]) -> list[str]:
         return [name for name in names if name not in self.loads or not self.loads[name].is_complete()]
@@ -70,7 +72,7 @@ def read(root: Path) -> Run | None:
     if not (root / SAVED).exists():
         return None
     saved = json.loads((root / SAVED).read_text())
-    run = Run(saved["machine"])
+    run = Run(saved["machine"], added=saved["added"])
     for name, load in saved["loads"].items():
         turns = {side: [Turn(**turn) for turn in turns] for side, turns in load["turns"].items()}
         run.loads[name] = Measured(load["seconds"], load["rounds"], turns)

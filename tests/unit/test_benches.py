@@ -461,6 +461,13 @@ def test_readme_says_what_a_sustained_run_lacks(root: Path) -> None:
     assert "without optimization" in readme and "| 3 | 2 (**1.50**) | < 1 |" in readme
 
 
+def test_results_name_the_loads_that_were_added_to_a_run(root: Path) -> None:
+    run = sustained_results()
+    run.added = ["many"]
+    assert "later" not in readme_of(run, root)
+    assert "only their ratios fit the others: *50 producers and 50 consumers*." in first_screen(root)
+
+
 def test_readme_names_a_side_that_did_not_keep_up(root: Path) -> None:
     run = sustained_results()
     for side, share in {RIVVEN: 99, KAFKA_SYNCED: 60}.items():
