@@ -37,8 +37,8 @@ SUBJECT = Subject(Principal("User", "u"), "10.0.0.1", groups=("g7",))
 EVERYWHERE = Subject(Principal("User", "u1"), "10.0.0.1", groups=("g1",))
 """Somebody whom rules, roles and policies all allow something."""
 
-NEVER = '@id("never") forbid(principal, action, resource is Topic) when { context.hour > 24 };'
-"""Makes answers depend on the hour."""
+AT_NIGHT = '@id("night") forbid(principal, action, resource == Topic::"payroll") when { context.hour < 6 };'
+"""Makes answers depend on the hour, and forbids nothing that is asked here."""
 
 
 def rules(directory: Path, size: int, *, for_everybody: bool) -> CompiledPolicies:
@@ -85,7 +85,7 @@ def test_cached_decision_by_acls_roles_and_cedar_together_stays_within_its_time_
     stored, clock = (1, acls(size)), SystemClock()
     write_policies(tmp_path, 200, for_everybody=False)
     if timed:
-        (tmp_path / "hours.cedar").write_text(NEVER)
+        (tmp_path / "hours.cedar").write_text(AT_NIGHT)
     policies = PolicyStore(tmp_path, None, Metrics(), clock)
     engines = {
         "acl": AclAuthorizer(lambda: stored, directory),

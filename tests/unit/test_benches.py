@@ -66,6 +66,14 @@ def test_benchmark_calls_a_change_slower_or_faster_only_if_nine_of_ten_pairs_agr
     assert verdict([1.1] * 8 + [0.9] * 2) == verdict([1.01] * 10) == "within the spread"
 
 
+@pytest.mark.slow
+def test_cases_of_the_codec_and_the_authorizers_still_run() -> None:
+    """Each runs once, and is not timed."""
+    command = [sys.executable, "-m", "pytest", "benches", "-q", "-p", "no:xdist", "-p", "no:cacheprovider"]
+    done = subprocess.run(command, cwd=ROOT, capture_output=True, text=True, check=False)
+    assert done.returncode == 0, done.stdout
+
+
 def test_benchmark_rows_are_selected_by_whole_words() -> None:
     assert [load.name for load in select(["connections-50"])] == ["connections-50"]
     with pytest.raises(ValueError, match="parked-1000"):
