@@ -16,7 +16,7 @@ from rivven.remote import remote_log, upload_source
 from rivven.remote.bucket import NoVerdict
 from rivven.remote.manifest_writer import HeadWriter
 from rivven.remote.remote_log import RemoteLog
-from rivven.remote.store import RemoteStore
+from rivven.remote.store import FENCE_KEY, RemoteStore
 from rivven.testing.bucket import FakeBucket
 from tests.seeds import seeds
 from tests.simulation.clocks import believe_every_machine
@@ -79,8 +79,13 @@ async def _nothing(*_):
     pass
 
 
-def _unconditional(put):
-    return lambda bucket, key, body, **_: put(bucket, key, body)
+def _unconditional(put, *, fence):
+    """Drop the conditions of the fence's writes, or those of all others. Each fault has its own complaint."""
+
+    def put_regardless(bucket, key, body, **conditions):
+        return put(bucket, key, body, **({} if (key == FENCE_KEY) == fence else conditions))
+
+    return put_regardless
 
 
 def _unconfirmed(write):
@@ -111,11 +116,17 @@ def _up_to(end):
 
 WITHOUT_A_RULE = {
     "segments wait for their upload": (RemotePart, "end", property(lambda _: 1 << 40), "no tier"),
-    "writes are conditional": (
+    "heads are written conditionally": (
         FakeBucket,
         "put",
-        _unconditional(FakeBucket.put),
+        _unconditional(FakeBucket.put, fence=False),
         "an earlier leader|went back|is missing",
+    ),
+    "the fence is written conditionally": (
+        FakeBucket,
+        "put",
+        _unconditional(FakeBucket.put, fence=True),
+        "fence: superseded",
     ),
     "a later epoch fences": (HeadWriter, "_check", lambda *_: None, "an earlier leader|went back|is missing"),
     "silence is no success": (
