@@ -163,7 +163,10 @@ class WorkerPool:
             self._serving += 1
             # A worker serves everybody. It must not keep this request's context, and so its namespace.
             Context().run(self._tasks.spawn, self._serve(), f"worker {self._serving}")
-        return await future
+        try:
+            return await future
+        finally:
+            del future  # It holds an error whose traceback has this frame. See `run_on_worker`.
 
     async def run_on_thread[T](self, function: Callable[[], T]) -> T:
         """Run a function that rarely holds the interpreter lock on a thread of this process. It finishes even
@@ -205,6 +208,7 @@ class WorkerPool:
                     process = await self._run_in_process(process, job)
                 finally:
                     self._jobs.done(who)
+                del job, taken  # An idle worker must not keep the arguments, the result or the error alive.
         finally:
             self._serving -= 1  # before the wait below, so that a job arriving meanwhile starts a new worker
             if process is not None:

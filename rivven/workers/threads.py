@@ -188,17 +188,23 @@ async def run_on_worker[T](threads: Threads, worker: Worker, function: Callable[
     """Run a blocking function on a worker; its exception is raised here. It runs even if the waiter is
     cancelled."""
     future: asyncio.Future[T] = asyncio.get_running_loop().create_future()
+    # An error does not go into the future, to which the frames of its traceback refer. That cycle would keep
+    # the caller's objects, such as a log that was deleted meanwhile, until the garbage collector finds it.
+    raised: list[Exception] = []
 
     def job() -> None:
+        result = None
         try:
             result = function()
         except Exception as error:  # noqa: BLE001 - it is raised in the waiter
-            threads.post(partial(resolve_future, future, error))
-        else:
-            threads.post(partial(resolve_future, future, None, result))
+            raised.append(error)
+        threads.post(partial(resolve_future, future, None, result))
 
     worker.submit(job)
-    return await future
+    result = await future
+    if raised:
+        raise raised.pop()
+    return result
 
 
 def resolve_future(future: asyncio.Future[Any], error: Exception | None, result: object = None) -> None:

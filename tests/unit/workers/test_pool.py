@@ -6,10 +6,12 @@ They are found through /proc, which is why most of this runs on Linux only.
 from __future__ import annotations
 
 import asyncio
+import gc
 import os
 import signal
 import sys
 import threading
+import weakref
 from importlib import import_module
 from pathlib import Path
 
@@ -97,6 +99,36 @@ async def test_errors_from_a_worker_process_keep_their_type() -> None:
             await pool.run("compaction_begin", "aa", ((0, 1, "/nowhere/0.log", 100),), 0, 1, settings())
         assert len(worker_ids()) == 1
     finally:
+        await pool.close()
+
+
+@pytest.mark.parametrize(
+    "fail",
+    [
+        lambda pool: pool.run("compaction_begin", "aa", ((0, 1, "/nowhere/0.log", 100),), 0, 1, settings()),
+        lambda pool: pool.run_on_thread(Path("/nowhere/0.log").read_bytes),
+    ],
+    ids=["process", "thread"],
+)
+async def test_failed_job_keeps_nothing_of_its_caller_alive(fail) -> None:
+    """As when a partition is deleted during a check for damage. The traceback refers to the caller's log."""
+
+    class Log:
+        async def check(self):
+            with pytest.raises(FileNotFoundError):
+                await fail(pool)
+
+    pool, log = WorkerPool(), Log()
+    remains = weakref.ref(log)
+    was_enabled = gc.isenabled()
+    gc.disable()
+    try:
+        await log.check()
+        del log
+        await until(lambda: remains() is None, 10)
+    finally:
+        if was_enabled:
+            gc.enable()
         await pool.close()
 
 
