@@ -319,6 +319,17 @@ async def test_draining_an_idle_connection_closes_it(wired: Wired) -> None:
     assert wired.is_closed
 
 
+async def test_draining_does_not_wait_for_a_connection_that_has_not_logged_in(monkeypatch) -> None:
+    """Its request may wait for seconds, as the answer to a wrong password does."""
+    monkeypatch.setattr(Wired, "_answer", lambda *_: asyncio.Event().wait())
+    wired = Wired(known=False)
+    await wired.send(framed(ApiKey.API_VERSIONS, 0, m.ApiVersionsRequest(), 1))
+    assert wired.connection.busy
+    wired.connection.drain()
+    assert wired.is_closed
+    await wired.end()
+
+
 async def test_socket_read_that_would_block_keeps_no_buffer_alive() -> None:
     """A shared exception would keep the frames, and so the buffers, of every time it was raised."""
     wired = Wired()
