@@ -209,6 +209,8 @@ def test_provider_from_a_package_gets_a_refused_password_once(tmp_path, monkeypa
     monkeypatch.setenv("PYTHONPATH", str(info.parent), prepend=":")
     (password := tmp_path / "password").write_text("right")
     with KeySite(tmp_path, {"key_source": "counting", "options": {"password": f"file:{password}"}}) as site:
+        # The broker lists its keys just after the start. Only the calls of the checks are to be counted.
+        site.broker.until(lambda: site.broker.metric("rivven_keks", required=False))
         password.write_text("wrong")
         for _ in range(2):
             assert checked(site.broker, Exit.CLUSTER)[1]["verdict"] == "would_fail"
