@@ -40,7 +40,12 @@ def indented(first: str) -> str:
     return re.sub(r"^    ", "", found[0], flags=re.MULTILINE)
 
 
-NONE = {"users.yaml": b"users: {}", "issuers.yaml": b"issuers: []", "acls.json": b"[]"}
+NONE = {
+    "users.yaml": b"users: {}",
+    "rescue.yaml": b"users: {}",
+    "issuers.yaml": b"issuers: []",
+    "acls.json": b"[]",
+}
 
 # The pages' indented blocks are pasted below the sample's `authorization:`.
 YAML_BLOCKS = [f"authorization:\n{text}" if text.startswith(" ") else text for text in fenced("yaml")]
