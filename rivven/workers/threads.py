@@ -187,21 +187,21 @@ def _run_job(worker: str, job: Job) -> None:
 async def run_on_worker[T](threads: Threads, worker: Worker, function: Callable[[], T]) -> T:
     """Run a blocking function on a worker; its exception is raised here. It runs even if the waiter is
     cancelled."""
-    future: asyncio.Future[T] = asyncio.get_running_loop().create_future()
-    # An error does not go into the future, to which the frames of its traceback refer. That cycle would keep
-    # the caller's objects, such as a log that was deleted meanwhile, until the garbage collector finds it.
-    raised: list[Exception] = []
+    # An error comes in a list, so that the waiter can take it out of the future. The frames of its traceback
+    # refer to the future, and that cycle would keep the caller's objects, such as a log that was deleted
+    # meanwhile, until the garbage collector finds it.
+    future: asyncio.Future[tuple[T, list[Exception]]] = asyncio.get_running_loop().create_future()
 
     def job() -> None:
-        result = None
         try:
             result = function()
         except Exception as error:  # noqa: BLE001 - it is raised in the waiter
-            raised.append(error)
-        threads.post(partial(resolve_future, future, None, result))
+            threads.post(partial(resolve_future, future, None, (None, [error])))
+        else:
+            threads.post(partial(resolve_future, future, None, (result, [])))
 
     worker.submit(job)
-    result = await future
+    result, raised = await future
     if raised:
         raise raised.pop()
     return result

@@ -102,33 +102,43 @@ async def test_errors_from_a_worker_process_keep_their_type() -> None:
         await pool.close()
 
 
-@pytest.mark.parametrize(
-    "fail",
-    [
-        lambda pool: pool.run("compaction_begin", "aa", ((0, 1, "/nowhere/0.log", 100),), 0, 1, settings()),
-        lambda pool: pool.run_on_thread(Path("/nowhere/0.log").read_bytes),
-    ],
-    ids=["process", "thread"],
-)
-async def test_failed_job_keeps_nothing_of_its_caller_alive(fail) -> None:
-    """As when a partition is deleted during a check for damage. The traceback refers to the caller's log."""
-
-    class Log:
-        async def check(self):
-            with pytest.raises(FileNotFoundError):
-                await fail(pool)
-
-    pool, log = WorkerPool(), Log()
-    remains = weakref.ref(log)
+@pytest.fixture
+def without_collector():
     was_enabled = gc.isenabled()
     gc.disable()
+    yield
+    if was_enabled:
+        gc.enable()
+
+
+class DeletedLog:
+    """It was deleted during a check for damage. The traceback of that check's error refers to it."""
+
+    def read(self):
+        Path("/nowhere/0.log").read_bytes()
+
+    async def check_on_thread(self, pool):
+        await pool.run_on_thread(self.read)
+
+    async def check_in_process(self, pool):
+        await pool.run("compaction_begin", "aa", ((0, 1, "/nowhere/0.log", 100),), 0, 1, settings())
+
+
+@pytest.mark.parametrize("check", [DeletedLog.check_on_thread, DeletedLog.check_in_process])
+@pytest.mark.parametrize("cancelled", [False, True], ids=["awaited", "cancelled"])
+async def test_failed_job_keeps_nothing_of_its_caller_alive(without_collector, check, cancelled) -> None:
+    async def fail(log):
+        with pytest.raises(TimeoutError if cancelled else FileNotFoundError):
+            async with asyncio.timeout(0 if cancelled else None):
+                await check(log, pool)
+
+    pool, log = WorkerPool(), DeletedLog()
+    remains = weakref.ref(log)
     try:
-        await log.check()
+        await fail(log)
         del log
         await until(lambda: remains() is None, 10)
     finally:
-        if was_enabled:
-            gc.enable()
         await pool.close()
 
 
