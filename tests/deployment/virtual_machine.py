@@ -34,7 +34,8 @@ _SYSTEM = (
     "qemu-guest-agent",
     "iproute2",
 )
-_PATIENCE_S = 1800
+_PATIENCE_S = 3600
+"""For one script. The longest, which rotates the secret of three nodes, can take over half an hour."""
 
 
 @dataclass
