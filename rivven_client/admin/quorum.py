@@ -52,14 +52,21 @@ def current_admin(connection: Connection) -> AdminClient:
 
 
 def send_admin_write(
-    connection: Connection, ask: Callable[[AdminClient], Mapping[Any, Future[Any]]], about: str = ""
+    connection: Connection,
+    ask: Callable[[AdminClient], Mapping[Any, Future[Any]]],
+    about: str = "",
+    *,
+    extra_s: float = 0.0,
 ) -> list[Any]:
-    """Sends an admin write and returns its results. Retries only if a node refused it without effect."""
+    """Sends an admin write and returns its results. Retries only if a node refused it without effect.
+
+    `extra_s` is added to the timeout, for this client's own work on the request.
+    """
     refused: list[int] = []
     while True:
         admin = current_admin(connection)  # Hold it: another thread may replace it, ending its futures.
         try:
-            return _collect_results(connection, ask(admin).values(), about)
+            return _collect_results(connection, ask(admin).values(), about, extra_s)
         except NoQuorum as failure:
             try:
                 view = quorum_view_of(connection)
@@ -78,11 +85,13 @@ def timeout_options(connection: Connection) -> dict[str, Any]:
     return {"operation_timeout": seconds - min(2.0, seconds / 4), "request_timeout": seconds + 1}
 
 
-def _collect_results(connection: Connection, futures: Collection[Future[Any]], about: str) -> list[Any]:
+def _collect_results(
+    connection: Connection, futures: Collection[Future[Any]], about: str, extra_s: float
+) -> list[Any]:
     results, refusal = [], None
     for future in futures:
         try:
-            results.append(connection.result(future, about))
+            results.append(connection.result(future, about, extra_s=extra_s))
         except NoQuorum as failure:
             refusal = failure
     if refusal is not None and results:

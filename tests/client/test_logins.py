@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import time
 from collections.abc import Iterator
-from contextlib import suppress
+from contextlib import closing, suppress
 from datetime import timedelta
 from pathlib import Path
 
@@ -16,7 +16,9 @@ from opentelemetry.sdk.trace.export.in_memory_span_exporter import InMemorySpanE
 
 from rivven.testing.canary import leaks
 from rivven_client import TLS, Admin, NotAllowed, Producer, ProfileError, ResilientClient, sync
+from rivven_client.admin import security
 from rivven_client.admin.security import Rule
+from rivven_client.connection import Connection
 from rivven_client.credentials import profile_for
 from tests.shipped.broker import ShippedBroker
 from tests.shipped.issuer import ScriptedIssuer
@@ -50,6 +52,17 @@ def login(broker: ShippedBroker, place: dict[str, object]) -> dict[str, object]:
     account = broker.connection().account
     assert account is not None
     return {**place, "auth": (account.user, account.password)}
+
+
+def test_hashing_a_new_password_does_not_use_up_the_timeout(login, monkeypatch) -> None:
+    monkeypatch.setattr(security, "SLOWEST_ROUNDS_PER_S", 1000)  # However slow this machine is.
+    with closing(Connection(profile_for(login), 60)) as connection:
+        security.put_user(connection, "slow", "first", security.MECHANISMS)
+        connection.timeout_s = 0.01
+        security.put_user(connection, "slow", "second", security.MECHANISMS, 200_000)
+        connection.timeout_s = 60
+        [user] = [each for each in security.list_users(connection) if each.user == "slow"]
+    assert dict(user.mechanisms) == dict.fromkeys(security.MECHANISMS, 200_000)
 
 
 async def test_sdk_admin_manages_roles_and_tokens_through_the_admin_api(login, place) -> None:
