@@ -34,8 +34,7 @@ _SYSTEM = (
     "qemu-guest-agent",
     "iproute2",
 )
-_PATIENCE_S = 3600
-"""For one script. The longest, which rotates the secret of three nodes, can take over half an hour."""
+_PATIENCE_S = 1800
 
 
 @dataclass
