@@ -72,7 +72,8 @@ class Server:
             try:
                 stage(self)
             except AssertionError:
-                print(self.as_root("journalctl --lines 80"))
+                # The guest agent logs each question whether a script has ended, which would be all 80 lines.
+                print(self.as_root("journalctl --lines 5000 | grep -v guest-exec-status | tail -n 80"))
                 raise
 
     def wait_until(self, condition):
