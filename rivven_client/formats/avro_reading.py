@@ -13,14 +13,7 @@ from decimal import MAX_PREC
 from io import BytesIO
 from typing import Any
 
-from rivven_client.formats.avro_resolution import (
-    NAMED,
-    PRIMITIVES,
-    converted_defaults,
-    hide_shadowed_fields,
-    nodes,
-    with_parts,
-)
+from rivven_client.formats.avro_resolution import NAMED, PRIMITIVES, nodes, valid_defaults, with_parts
 from rivven_shared.varints import uvarint
 
 _LOGICAL_TYPE = "rivven"
@@ -45,10 +38,8 @@ def payload_reader(
     """
     is_bare, writer = lacks_length(writer), without_flaws(writer)
     if reader is not None:
-        reader = without_flaws(reader)
-        hide_shadowed_fields(writer, reader)
-        reader = _parse(avro, _wrapped(reader), unfit)
-        for field, default in converted_defaults(reader):
+        reader = _parse(avro, _wrapped(without_flaws(reader)), unfit)
+        for field, default in valid_defaults(reader):
             field["default"] = default
     is_wrapped = reader is not None or not (isinstance(writer, dict) and "fields" in writer)
     read, writer = avro.schemaless_reader, _parse(avro, _wrapped(writer) if is_wrapped else writer, unfit)
@@ -71,7 +62,7 @@ def without_flaws(whole: Any) -> Any:
     Each name gets a namespace, since fastavro cannot refer from within one to a type that has none.
     """
     whole = _copy(whole)
-    valid = {id(field) for field, _ in converted_defaults(whole)}
+    valid = {id(field) for field, _ in valid_defaults(whole)}
     for node in nodes(whole):
         for field in node.get("fields", ()):
             if id(field) not in valid:
@@ -136,18 +127,14 @@ def _withhold(node: dict[str, Any]) -> dict[str, Any]:
 
 
 def _wrap_logical_type(node: dict[str, Any], readers: dict[str, Any], unfit: Callable[[Any], Any]) -> None:
-    """Gives a type with a known logical type the member `convert`, and makes fastavro do the same."""
+    """Makes fastavro pass the values and defaults of a known logical type through `_convert`."""
     logical = node.get("logicalType")
     if (read := readers.get(f"{node['type']}-{logical}")) is None or "fields" in node:
         return
     # fastavro would round a decimal that has more digits than its schema declares.
     declared = node | ({"precision": MAX_PREC} if logical == "decimal" else {})
     is_time_of_day = logical in ("time-millis", "time-micros")
-    node.update(
-        logicalType=_LOGICAL_TYPE,
-        conversion=(read, declared, is_time_of_day, unfit),
-        convert=lambda plain: _convert(plain, node, None),
-    )
+    node.update(logicalType=_LOGICAL_TYPE, conversion=(read, declared, is_time_of_day, unfit))
     readers[f"{node['type']}-{_LOGICAL_TYPE}"] = _convert
 
 

@@ -5,10 +5,12 @@ from datetime import UTC, date, datetime
 from decimal import Decimal
 from uuid import UUID
 
+import fastavro
 import pytest
 from fastavro import parse_schema
 
 from rivven_client import Avro, Refused
+from rivven_client.formats.avro_reading import payload_reader
 
 DATE = {"type": "int", "logicalType": "date"}
 DECIMAL = {"logicalType": "decimal", "precision": 4, "scale": 2}
@@ -66,6 +68,7 @@ def test_alias_beats_a_namesake_and_a_moved_type_still_resolves():
         ({"type": "string", "logicalType": "uuid"}, "", ""),
         ({"type": "map", "values": {"type": "array", "items": DATE}}, {"a": [1]}, {"a": [DAY]}),
         (record("Term", since=DATE), {"since": 1}, {"since": DAY}),
+        (DATE, 2**31 - 1, 2**31 - 1),
     ],
 )
 def test_default_has_its_logical_type(kind, given, read):
@@ -81,6 +84,27 @@ def test_field_is_read_by_its_own_name_although_the_writer_also_has_its_alias(na
     reader = record("User", {"name": "contact", "type": "string", "aliases": ["email", "mail"]})
     assert resolve(writer, reader, {name: name for name in names}) == {"contact": "contact"}
     assert resolve(record("User", email="string"), reader, {"email": "renamed"}) == {"contact": "renamed"}
+
+
+def test_reused_name_is_read_into_the_field_that_has_it_as_an_alias():
+    renamed = [{"name": new, "type": "string", "aliases": [old]} for old, new in ("bc", "cd")]
+    writer = record("Row", b="string", c="string")
+    assert resolve(writer, record("Row", *renamed), {"b": "b", "c": "c"}) == {"c": "b", "d": "c"}
+
+
+@pytest.mark.parametrize(
+    ("kind", "given", "read"),
+    [
+        ("bytes", "a\u20ac", b"a?"),
+        (["null", "bytes"], "\u00ff", b"\xff"),
+        (record("Term", since=DATE, until=["null", DATE]), {"since": 1}, {"since": DAY, "until": None}),
+        (["Day", "null"], "\u0001", b"\1"),
+    ],
+)
+def test_default_that_java_accepts_is_read(kind, given, read):
+    day = {"type": "fixed", "name": "Day", "size": 1}
+    writer, reader = record("Order", day=day), record("Order", default(kind, given), day=day)
+    assert payload_reader(fastavro, writer, reader)(b"x") == {"day": b"x", "new": read}
 
 
 def test_bytes_have_a_length_only_within_another_type():
