@@ -18,6 +18,8 @@ if TYPE_CHECKING:
 OPINION_SECONDS = 5.0
 ATTEMPTS_MAX = 3
 """The most nodes to try for one write. Each may wait for an election before it refuses."""
+REQUEST_S_MAX = 3600.0
+"""The longest timeout that librdkafka takes for an admin request."""
 
 
 class QuorumView(NamedTuple):
@@ -81,8 +83,16 @@ def send_admin_write(
 
 def timeout_options(connection: Connection) -> dict[str, Any]:
     """Returns timeout options with which a node reports a lost quorum before the client gives up."""
-    seconds = connection.timeout_s
-    return {"operation_timeout": seconds - min(2.0, seconds / 4), "request_timeout": seconds + 1}
+    seconds = min(connection.timeout_s, REQUEST_S_MAX)
+    return {
+        "operation_timeout": seconds - min(2.0, seconds / 4),
+        "request_timeout": request_timeout(connection),
+    }
+
+
+def request_timeout(connection: Connection, extra_s: float = 0.0) -> float:
+    """Returns librdkafka's timeout for a request. Ours comes first, because it can name the cause."""
+    return min(connection.timeout_with(extra_s) + 1, REQUEST_S_MAX)
 
 
 def _collect_results(

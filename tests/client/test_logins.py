@@ -2,8 +2,10 @@
 
 from __future__ import annotations
 
+import math
 import time
 from collections.abc import Iterator
+from concurrent.futures import Future
 from contextlib import closing, suppress
 from datetime import timedelta
 from pathlib import Path
@@ -20,6 +22,7 @@ from rivven_client.admin import security
 from rivven_client.admin.security import Rule
 from rivven_client.connection import Connection
 from rivven_client.credentials import profile_for
+from rivven_client.failures import ClientFailed
 from tests.shipped.broker import ShippedBroker
 from tests.shipped.issuer import ScriptedIssuer
 from tests.shipped.waiting import until
@@ -63,6 +66,29 @@ def test_hashing_a_new_password_does_not_use_up_the_timeout(login, monkeypatch) 
         connection.timeout_s = 60
         [user] = [each for each in security.list_users(connection) if each.user == "slow"]
     assert dict(user.mechanisms) == dict.fromkeys(security.MECHANISMS, 200_000)
+
+
+def test_library_waits_as_long_as_the_client_for_a_password_and_the_error_names_that_time(login) -> None:
+    with closing(Connection(profile_for(login), 60)) as connection:
+        admin, asked = connection.admin(), []
+        alter = admin.alter_user_scram_credentials
+        admin.alter_user_scram_credentials = lambda *given, **options: (
+            asked.append(options) or alter(*given, **options)
+        )
+        security.put_user(connection, "waited", "first", security.MECHANISMS, 10_000)
+        assert asked == [{"request_timeout": 62}]
+        connection.timeout_s = 0.1
+        with pytest.raises(ClientFailed, match=r"did not answer in 0\.3 s"):
+            connection.result(Future(), extra_s=0.2)
+
+
+@pytest.mark.parametrize("timeout_s", [3600, math.inf])
+def test_timeout_may_be_longer_than_the_library_takes(login, timeout_s) -> None:
+    name = f"patient-{timeout_s}"
+    with sync.Admin(**login, timeout_s=timeout_s) as admin:
+        admin.put_user(name, "password-of-a-test")
+        admin.create_topic(name)
+        admin.delete_topic(name)
 
 
 async def test_sdk_admin_manages_roles_and_tokens_through_the_admin_api(login, place) -> None:
