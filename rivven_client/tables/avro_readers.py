@@ -16,11 +16,15 @@ Each addition comes last, so it decides only what the newest schema leaves open.
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from typing import Any, NamedTuple
 
+import fastavro
+
 from rivven_client.avro_format import whole_schema
+from rivven_client.formats.avro_reading import payload_reader
 from rivven_client.formats.avro_resolution import NAMED, NO_MATCH, PRIMITIVES, rank_match
+from rivven_shared.varints import uvarint
 
 Definition = dict[str, Any]
 
@@ -141,8 +145,8 @@ class Reader:
         names = {field["name"] for field in written}
         # As in Avro, a name goes before an alias. But the newest schema's alias goes before a dropped field.
         aliased = {
-            alias: field
-            for field in reversed(record["fields"])
+            alias
+            for field in record["fields"]
             if field["name"] not in names
             for alias in field.get("aliases", ())
         }
@@ -151,13 +155,13 @@ class Reader:
             for field in record["fields"]
             if not (field["dropped"] and field["name"] in aliased)
         }
-        is_older, taken = bool(fields), set[str]()
+        is_older, read_into = bool(fields), _match_fields(written, fields.values())
         pairs = []
-        for field in written:
-            wanted = fields.get(field["name"]) or aliased.get(field["name"])
-            if wanted is None or wanted["name"] in taken:
+        for index, field in enumerate(written):
+            if index in read_into:
+                wanted = fields[read_into[index]]
+            else:
                 wanted = fields[field["name"]] = {"name": field["name"], "type": [], "dropped": is_older}
-            taken.add(wanted["name"])
             pairs.append((wanted, field))
         record["fields"] = list(fields.values())
         claimed = {alias for field in record["fields"] for alias in field.get("aliases", ())}
@@ -167,6 +171,23 @@ class Reader:
             if "default" in field:
                 wanted.setdefault("default", field["default"])
             wanted["type"] = self._widen(wanted["type"], field["type"])
+
+
+def _match_fields(written: list[Definition], wanted: Iterable[Definition]) -> dict[int, str]:
+    """Returns the name of the reader's field into which each of the writer's fields is read, by its index.
+
+    fastavro decides that for the real records. So it is asked, with a record whose values are the indexes.
+    """
+    writer = [{"name": field["name"], "type": "int"} for field in written]
+    reader = [
+        {"name": field["name"], "aliases": field.get("aliases", []), "type": "int", "default": -1}
+        for field in wanted
+    ]
+    load = payload_reader(
+        fastavro, *({"type": "record", "name": "R", "fields": each} for each in (writer, reader))
+    )
+    read = load(b"".join(uvarint(2 * index) for index in range(len(written))))
+    return {index: name for name, index in read.items() if index >= 0}
 
 
 def added_fields(writer: FlatSchema, wanted: FlatSchema) -> list[Definition] | None:

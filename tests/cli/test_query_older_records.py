@@ -150,6 +150,20 @@ def test_avro_record_keeps_what_the_newest_schema_cannot_read(topic):
     ]
 
 
+def test_avro_name_that_was_reused_is_read_as_a_consumer_reads_it(topic):
+    topic.avro(record("R", field("b", "int"), field("c", "string")), {"b": 1, "c": "old"})
+    newest = record("R", field("c", "int", aliases=["b"]), field("d", "string", aliases=["c"]))
+    topic.avro(newest, {"c": 2, "d": "new"})
+    assert topic.rows() == [{"c": 1, "d": "old"}, {"c": 2, "d": "new"}]
+
+
+def test_avro_alias_of_two_fields_loses_no_record(topic):
+    topic.avro(record("R", field("name", "string")), {"name": "old"})
+    newest = record("R", field("first", "int", aliases=["name"]), field("last", "long", aliases=["name"]))
+    topic.avro(newest, {"first": 1, "last": 2})
+    assert topic.rows() == [{"first": None, "last": "old"}, {"first": 1, "last": "2"}]
+
+
 def test_avro_types_in_one_topic_each_have_their_own_reader(topic):
     topic.avro(record("users.Created", field("n", "int")), {"n": 1}, subject="users.Created")
     topic.avro(record("orders.Created", field("n", "int")), {"n": 2}, subject="orders.Created")
