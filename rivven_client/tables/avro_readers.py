@@ -183,9 +183,8 @@ def _match_fields(written: list[Definition], wanted: Iterable[Definition]) -> di
         {"name": field["name"], "aliases": field.get("aliases", []), "type": "int", "default": -1}
         for field in wanted
     ]
-    load = payload_reader(
-        fastavro, *({"type": "record", "name": "R", "fields": each} for each in (writer, reader))
-    )
+    root = {"type": "record", "name": "R"}
+    load = payload_reader(fastavro, root | {"fields": writer}, root | {"fields": reader})
     read = load(b"".join(uvarint(2 * index) for index in range(len(written))))
     return {index: name for name, index in read.items() if index >= 0}
 
